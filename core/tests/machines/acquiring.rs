@@ -971,7 +971,14 @@ fn a_single_try_fails_if_it_finds_a_deleted_key() {
             world.answer(index, &acquire, answer);
         }
     }
-    let problems = failure(world.event()).problems;
+    let failed = failure(world.event());
+    let (reason, problems) = (failed.reason, failed.problems);
+    // the lock is free when the former holder has renewed its lease, and so has noticed the loss
+    let is_later = |it| it >= millis(TTL / 4);
+    assert!(
+        matches!(reason, AcquireFailure::Contended { free_in } if free_in.is_some_and(is_later)),
+        "{reason:?}"
+    );
     assert!(
         problems.contains(&(node(0), Problem::KeyDeleted)),
         "{problems:?}"
@@ -1078,21 +1085,87 @@ fn an_error_in_between_does_not_hide_a_deleted_key() {
     world.no_event();
 }
 
+/// The waiter sees the holder while it still has to release a lost round. It waits for one renewal of that holder, and no longer.
+#[test]
+fn a_pending_release_does_not_hide_a_deleted_key() {
+    let mut world = waiter_of_one_node(&held(9_000));
+    free(&mut world, 0);
+    let lost = next_acquire(&mut world);
+    world.answer(0, &lost, failed("ERR upstream timed out"));
+    let release = world.command(Operation::Release);
+    let refused = next_acquire(&mut world);
+    world.answer(0, &release, failed("BUSY a script is running"));
+    world.answer(0, &refused, held(9_000));
+    let granted = next_acquire(&mut world);
+    world.answer(0, &granted, Said::Done);
+    let found = world.now;
+    let waited = (0..1_000).map(|step| millis(step * 10)).find(|waited| {
+        world.now = found + *waited;
+        world.set.handle_timeout(world.now);
+        if let Some(handover) = world.next_command() {
+            world.answer(0, &handover, handed_over());
+        }
+        matches!(world.poll_event(), Some(Event::Acquired(_)))
+    });
+    let expected = millis(4_500)..millis(6_000);
+    assert!(
+        waited.is_some_and(|it| expected.contains(&it)),
+        "{waited:?}"
+    );
+}
+
+/// Node 0 has lost the key, and the holder repairs it. Then the holder releases the lock, and node 2 is slow.
+#[test]
+fn a_key_that_is_back_no_longer_counts_as_deleted() {
+    let mut world = waiting_for_a_renewed_lease();
+    for first in [Said::Done, held(TTL * 8 / 10)] {
+        let command = next_acquire(&mut world);
+        world.answer(1, &command, held(TTL * 8 / 10));
+        world.answer(0, &command, first);
+        world.answer(2, &command, held(TTL * 8 / 10));
+        (0..3).for_each(|index| free(&mut world, index));
+    }
+    let command = next_acquire(&mut world);
+    world.answer(0, &command, Said::Done);
+    world.answer(1, &command, Said::Done);
+    acquired(world.event());
+}
+
+/// Lets time pass until the waiter asks again. Its releases find no key meanwhile.
+fn next_acquire(world: &mut World) -> Command {
+    for _ in 0..100 {
+        match world.next_command() {
+            Some(command) if command.operation() == Operation::Acquire => return command,
+            Some(release) => world.answer_all(&release, &Said::Missing),
+            None => {
+                world.now = world.now.max(world.set.poll_timeout().unwrap());
+                world.set.handle_timeout(world.now);
+            }
+        }
+    }
+    panic!("the waiter does not ask again");
+}
+
 /// An operator deletes a key with a long lease, and another client takes it. The waiter must ask again while the short lease runs.
 /// Otherwise it would take the next deleted key for an expired one.
 #[test]
-fn a_lease_that_ends_earlier_than_the_last_one_belongs_to_a_new_owner() {
+fn a_lease_that_ends_at_another_time_belongs_to_a_new_owner() {
     const SHORT: u64 = 400;
-    let mut world = waiter_of_one_node(&held(9_000));
-    answer_next_round(&mut world, held(SHORT));
-    let seen = world.now;
-    // an operator deletes the new owner's key, too
-    answer_next_round(&mut world, Said::Done);
-    assert!(
-        world.now <= seen + millis(SHORT * 3 / 4),
-        "it asks too late"
-    );
-    world.no_event();
+    // the short lease ends before the long one, or after it
+    for taken_at in [5_000, 8_900] {
+        let mut world = waiter_of_one_node(&held(9_000));
+        world.now = at(taken_at);
+        world.set.handle_timeout(world.now);
+        let command = world.command(Operation::Acquire);
+        world.answer(0, &command, held(SHORT));
+        // an operator deletes the new owner's key, too
+        answer_next_round(&mut world, Said::Done);
+        assert!(
+            world.now <= at(taken_at + SHORT * 3 / 4),
+            "it asks too late"
+        );
+        world.no_event();
+    }
 }
 
 /// A waiter that has subscribed. The node has given this answer before and after that.

@@ -1160,6 +1160,17 @@ fn a_redirected_renewal_waits_for_the_connection_to_its_new_node() {
     }
 }
 
+#[test]
+fn a_renewal_fails_at_once_if_it_is_redirected_to_a_node_that_is_down() {
+    let mut world = renewing();
+    world.sent("b");
+    world.break_off("a");
+    world.events();
+    world.receive("b", &World::ask("a"));
+    let events = world.events();
+    assert!(matches!(events[..], [Event::ExtendFailed(_)]), "{events:?}");
+}
+
 /// The client reaches `b`, but the rest of the cluster does not, and has promoted its replica.
 #[test]
 fn a_primary_that_is_cut_off_from_its_cluster_is_left() {
@@ -1229,6 +1240,27 @@ fn the_release_of_a_mark_does_not_wait_for_a_new_node() {
     world.connect("c");
     world.to(1_000);
     assert!(!world.sent("c").contains("foo"));
+}
+
+/// A late release of a mark could delete the mark of the next run.
+#[test]
+fn a_release_that_is_redirected_in_a_circle_is_repeated_unless_it_deletes_a_mark() {
+    for owner in [Owner::DONE, Owner::new(ClientId::from_random([7; 16]), 1)] {
+        let mut world = World::halves();
+        world.client.unlock(world.now, "foo", owner).unwrap();
+        let mut circle = [("b", "a"), ("a", "b")].into_iter().cycle().take(20);
+        let has_stopped = circle.any(|(host, to)| {
+            let is_asked = world.sent(host).contains("foo");
+            if is_asked {
+                world.receive(host, &World::moved(to));
+            }
+            !is_asked
+        });
+        assert!(has_stopped);
+        world.to(1_900);
+        let sent = world.sent("a") + &world.sent("b");
+        assert_eq!(sent.contains("foo"), owner != Owner::DONE);
+    }
 }
 
 #[test]
@@ -1900,6 +1932,13 @@ fn an_adoption_does_not_take_its_own_key_for_that_of_another_client() {
     assert!(!events.iter().any(has_failed), "{events:?}");
     world.to(1_400);
     assert_eq!(scripts(&mut world), 2, "both are repeated");
+    // now the key has moved, so the round finds it on another node than the one that must give it back
+    world.receive("b", &World::ask("a"));
+    world.receive("b", "-CLUSTERDOWN The cluster is down\r\n");
+    assert!(world.sent("a").contains(script::HANDOVER.sha));
+    world.receive("a", "+OK\r\n*4\r\n:0\r\n:9500\r\n:1\r\n:-1\r\n");
+    let events = world.events();
+    assert!(!events.iter().any(has_failed), "{events:?}");
 }
 
 #[test]
@@ -2211,6 +2250,31 @@ fn after_a_failover_the_mark_of_a_job_goes_to_the_new_primary_at_once() {
         }
     }
     panic!("no new map");
+}
+
+/// The key has moved with its slot, to a node that is not connected yet. The client has many pending releases.
+#[test]
+fn a_mark_is_verified_on_a_node_that_has_not_granted_the_lock() {
+    let mut config = World::config(&["a"]);
+    (config.limits.locks, config.limits.in_flight) = (4, 4);
+    let mut world = World::with(config, "").found();
+    let lock = hold(&mut world);
+    want_map(&mut world);
+    tell(&mut world, 1_100, "c");
+    for _ in 0..4 {
+        world.client.unlock(world.now, "bar", Owner::DONE).unwrap();
+    }
+    world
+        .client
+        .finish(world.now, lock, millis(60_000))
+        .unwrap();
+    world.connect("c");
+    assert!(world.sent("c").contains(script::HANDOVER.sha));
+    world.receive("c", "*4\r\n:1\r\n:0\r\n:1\r\n:1\r\n");
+    let events = world.events();
+    let is_verified =
+        |it: &Event| matches!(it, Event::Released(it) if it.verdict == Verdict::Verified);
+    assert!(events.iter().any(is_verified), "{events:?}");
 }
 
 /// Before the first map, a request waits for any of the seeds. Afterwards, only the primary of its slot matters.

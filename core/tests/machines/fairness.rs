@@ -342,6 +342,12 @@ fn a_slow_waiter_moves_back_after_a_broken_round_and_by_a_limited_time() {
     let rank = SERVER_US + (world.now + limit * 16).as_nanos() / 1_000;
     let (behind, _) = next_round(&mut world);
     assert_eq!(turn(&behind).text()[..16], rank.to_string().into_bytes());
+    // a pause between two rounds prolongs the place by a limited time, too
+    world.answer_all(&behind, &held(LEFT));
+    world.now += millis(60_000);
+    world.set.handle_timeout(world.now);
+    let (late, _) = next_round(&mut world);
+    assert_eq!(late.queue.unwrap().place_ttl, millis(PLACE) + limit);
 }
 
 /// The waiter has needed the slow node only because the third one was down.

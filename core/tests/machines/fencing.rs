@@ -180,14 +180,16 @@ fn a_clock_that_was_read_late_does_not_lower_the_token() {
 #[test]
 fn a_token_that_is_older_than_half_of_the_longest_lease_wins_no_lock() {
     let max_ttl = Ttl::from_millis(10_000);
-    for (restart_check, pause_ms, is_granted) in [
-        (RestartCheck::Uptime, 4_999, true),
-        (RestartCheck::Uptime, 5_000, false),
-        (RestartCheck::Strict, 5_000, false),
+    for (fencing, restart_check, pause_ms, is_granted) in [
+        (Fencing::On, RestartCheck::Uptime, 4_999, true),
+        (Fencing::On, RestartCheck::Uptime, 5_000, false),
+        (Fencing::On, RestartCheck::Strict, 5_000, false),
         // without a quarantine, tokens may fall anyway
-        (RestartCheck::Off, 5_000, true),
+        (Fencing::On, RestartCheck::Off, 5_000, true),
+        (Fencing::Off, RestartCheck::Uptime, 5_000, true),
     ] {
         let mut world = World::unconnected(&Config {
+            fencing,
             max_ttl,
             restart_check,
             ..fenced(1)
@@ -717,6 +719,12 @@ fn keys_of_quorlock_itself_can_not_be_locked() {
         request.keys = bytes::Bytes::from(key).into();
         let error = world.set.acquire(world.now, request).unwrap_err();
         assert_eq!(error, quorlock_core::RequestError::ReservedKey);
+        let inspected = world
+            .set
+            .inspect(world.now, key, quorlock_core::InspectFor::Holder, 0);
+        assert_eq!(inspected.unwrap_err(), error);
+        let unlocked = world.set.unlock(world.now, key, quorlock_core::Owner::DONE);
+        assert_eq!(unlocked.unwrap_err(), error);
     }
     assert!(!matches!(world.poll_event(), Some(Event::Acquired(_))));
 }

@@ -753,6 +753,45 @@ fn a_late_renewal_counts_for_the_end_of_the_lease() {
     assert!(is_late_enough, "{verdict:?}");
 }
 
+/// A node may have executed a command as soon as it was sent, or only just before it answered.
+#[test]
+fn an_unverified_release_allows_for_each_command_that_may_have_prolonged_the_key() {
+    let lasts_until = |mut world: World, lock, end| {
+        world.set.release(world.now, lock).unwrap();
+        while world.poll_command().is_some() {}
+        run_to(&mut world, 10_000);
+        let verdict = released(world.event()).verdict;
+        let is_late_enough = matches!(verdict, Verdict::Unverified { until } if until >= at(end));
+        assert!(is_late_enough, "{verdict:?} before {end} ms");
+    };
+    // an extension without any answer
+    let mut world = World::new(3);
+    let lock = world.hold();
+    world.set.extend(world.now, lock, ttl(5_000)).unwrap();
+    lasts_until(world, lock, 5_000);
+
+    // a late repair
+    let (mut world, lock, repair) = healing();
+    world.now = at(300);
+    world.answer(2, &repair, Said::Done);
+    lasts_until(world, lock, 300 + TTL);
+
+    // a long extension that node 2 answers after a shorter one has won
+    let mut world = World::new(3);
+    let lock = world.hold();
+    let [long, _] = [(0, 5_000), (4_000, TTL)].map(|(now, length)| {
+        world.now = at(now);
+        world.set.extend(world.now, lock, ttl(length)).unwrap();
+        let extend = world.command(Operation::Extend);
+        world.answer(0, &extend, Said::Done);
+        world.answer(1, &extend, Said::Done);
+        extend
+    });
+    world.now = at(4_200);
+    world.answer(2, &long, Said::Done);
+    lasts_until(world, lock, 4_200 + 5_000);
+}
+
 /// An extension to an hour may have been executed, although its replies are lost.
 #[test]
 fn a_broken_extension_counts_for_the_end_of_the_lease() {
@@ -1437,6 +1476,21 @@ fn a_node_without_an_answer_gets_no_second_renewal() {
 }
 
 #[test]
+fn a_renewal_fails_at_once_if_the_node_that_it_waits_for_goes_down() {
+    let mut world = World::new(3);
+    world.hold();
+    let first = renewed_without_the_last_node(&mut world, 334);
+    run_to(&mut world, 700);
+    let second = world.command(Operation::Extend);
+    world.answer(0, &second, Said::Done);
+    world.answer(1, &second, failed("OOM command not allowed"));
+    world.down(2);
+    world.answer(2, &first, Said::ConnectionLost);
+    assert!(matches!(world.event(), Event::ExtendFailed(it) if it.failed == nodes(&[1, 2])));
+    world.no_command();
+}
+
+#[test]
 fn a_renewal_that_has_failed_is_repeated_on_a_node_that_was_not_free() {
     let mut world = World::new(3);
     world.hold();
@@ -1511,6 +1565,12 @@ fn a_renewal_is_repeated_where_it_has_failed_only() {
     };
     let valid = extended.valid_until.duration_since(started);
     assert!(valid < millis(TTL), "counts from the first of the two");
+    // after a success, the count of failures starts again
+    world.answer(2, &again, Said::Done);
+    world.run_to(700);
+    let next = world.command(Operation::Extend);
+    world.answer_all(&next, &failed("OOM command not allowed"));
+    assert!(matches!(world.event(), Event::ExtendFailed(it) if it.in_a_row == 1));
 }
 
 #[test]
@@ -1798,6 +1858,29 @@ fn a_renewal_that_overtakes_a_repair_is_repeated() {
     assert_eq!(again.to, nodes(&[2]));
     world.answer(2, &again, Said::Done);
     assert!(matches!(world.event(), Event::Extended(_)));
+}
+
+/// Node 0 has lost the key. Node 2 shows the other owner in its answer to the repair, or to a renewal that overtakes the repair.
+#[test]
+fn a_lock_ends_at_once_if_another_owner_has_the_node_that_is_being_repaired() {
+    for is_overtaken in [false, true] {
+        let (mut world, repair) = repairing();
+        run_to(&mut world, 700);
+        let renewal = world.command(Operation::Extend);
+        world.answer(0, &renewal, Said::Missing);
+        world.no_event();
+        if is_overtaken {
+            world.answer(2, &repair, failed("NOSCRIPT No matching script."));
+            world.answer(2, &renewal, held(500));
+        } else {
+            world.answer(2, &repair, held(500));
+        }
+        let mut events = core::iter::from_fn(|| world.poll_event());
+        assert!(
+            events.any(|it| matches!(it, Event::Lost(_))),
+            "{is_overtaken}"
+        );
+    }
 }
 
 #[test]

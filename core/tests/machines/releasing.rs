@@ -97,6 +97,21 @@ fn replies_after_a_pause_verify_a_mark_only_during_the_lease() {
 }
 
 #[test]
+fn the_caller_waits_for_a_mark_for_ten_seconds_at_most() {
+    let mut world = World::new(1);
+    let request = AcquireRequest::new("key", Ttl::from_millis(30_000));
+    let lock = world.set.acquire(world.now, request).unwrap();
+    let acquire = world.command(Operation::Acquire);
+    world.answer(0, &acquire, Said::Done);
+    world.finish(lock);
+    run_to(&mut world, 9_999);
+    world.no_event();
+    world.run_to(10_000);
+    let verdict = released(world.event()).verdict;
+    assert!(matches!(verdict, Verdict::Unverified { .. }), "{verdict:?}");
+}
+
+#[test]
 fn a_release_without_replies_is_unverified_at_the_end_of_the_lease() {
     let mut world = World::new(3);
     let lock = world.hold();
@@ -799,6 +814,49 @@ fn a_client_with_many_releases_repeats_those_that_a_quorum_needs() {
     }
 }
 
+/// Nodes 0 and 1 grant a lock. Node 2 may have granted it too.
+fn hold_without_node_2(world: &mut World) -> LockId {
+    let lock = world.acquire(Wait::Try);
+    let acquire = world.command(Operation::Acquire);
+    world.answer(2, &acquire, failed("ERR upstream timed out"));
+    world.answer(0, &acquire, Said::Done);
+    world.answer(1, &acquire, Said::Done);
+    acquired(world.event());
+    lock
+}
+
+/// If node 1 has lost the key, the verdict depends on node 2. Otherwise the client gives that node up, and names it when it closes.
+#[test]
+fn a_client_with_many_releases_repeats_one_on_a_minority_only_for_a_verdict() {
+    for (said, is_needed) in [(Said::Missing, true), (Said::Done, false)] {
+        let mut config = config(3);
+        (config.limits.locks, config.limits.in_flight) = (4, 4);
+        let mut world = World::with(&config);
+        let lock = hold_without_node_2(&mut world);
+        world.set.release(world.now, lock).unwrap();
+        let release = world.command(Operation::Release);
+        let others = ["a", "b", "c"].map(|key| {
+            world.set.unlock(world.now, key, other_owner()).unwrap();
+            world.command(Operation::Release)
+        });
+        world.answer(0, &release, Said::Done);
+        world.answer(1, &release, said);
+        world.answer(2, &release, failed("BUSY a script is running"));
+        for other in &others {
+            world.answer_all(other, &Said::Done);
+        }
+        if is_needed {
+            world.run_to(100);
+            let again = world.command(Operation::Release);
+            world.answer(2, &again, Said::Done);
+        }
+        assert_eq!(released(world.event()).verdict, Verdict::Verified);
+        world.set.close(world.now, Instant::NEVER);
+        let unconfirmed = nodes(if is_needed { &[] } else { &[2] });
+        assert_eq!(world.event(), Event::Closed(Closed { unconfirmed }));
+    }
+}
+
 /// Node 1 is silent, and node 2 is full. The report is due when the mark ends or just before, so the caller can't read the mark back.
 #[test]
 fn a_mark_that_has_ended_on_one_node_of_three_is_not_verified() {
@@ -897,6 +955,8 @@ fn closing_names_a_node_whose_marks_were_dropped() {
         while let Some(mark) = world.poll_command() {
             world.answer(2, &mark, both(Said::Missing, Said::Done));
         }
+        // our keys have expired by then, but the marks have not
+        run_to(&mut world, 30_000);
         world.set.close(world.now, world.now + millis(100));
         let unconfirmed = nodes(&[2]);
         assert_eq!(world.event(), Event::Closed(Closed { unconfirmed }));
@@ -1362,7 +1422,7 @@ fn an_adoption_deletes_the_detached_key_on_the_other_nodes() {
 
 /// The node refuses to give the key back for now, so the second round finds the key of the first one.
 #[test]
-fn an_adoption_outlasts_the_key_of_its_own_lost_round() {
+fn an_adoption_outlasts_only_the_key_of_its_own_lost_round() {
     let mut world = World::new(1);
     let (_, first) = adopt(&mut world, other_owner());
     world.answer(0, &first, failed("ERR upstream timed out"));
@@ -1372,6 +1432,25 @@ fn an_adoption_outlasts_the_key_of_its_own_lost_round() {
     world.answer(0, &back, failed("BUSY a script is running"));
     world.answer(0, &second, both(Said::HeldByOther(None), held(TTL)));
     world.no_event();
+
+    // other releases explain no refusal: one gives the key back on a node that is down, and one is for another key
+    let mut world = World::new(3);
+    let (_, first) = adopt(&mut world, other_owner());
+    let taken = both(Said::HeldByOther(None), held(TTL));
+    world.answer(0, &first, both(Said::Done, Said::Done));
+    world.down(0);
+    world.answer(1, &first, taken.clone());
+    world.answer(2, &first, taken.clone());
+    world.set.unlock(world.now, "other", other_owner()).unwrap();
+    world.command(Operation::Release);
+    run_to(&mut world, 500);
+    let second = world.command(Operation::HandOver);
+    world.answer_all(&second, &taken);
+    let reason = failure(world.event()).reason;
+    assert!(
+        matches!(reason, AcquireFailure::Contended { .. }),
+        "{reason:?}"
+    );
 }
 
 /// The node that is up is no quorum, so the client does not ask it.
@@ -1463,18 +1542,28 @@ fn an_adoption_does_not_keep_its_node_for_one_that_has_answered_and_frozen() {
 /// One node is down, and one answers late. Only that node can show whether the ticket was used.
 #[test]
 fn an_adoption_waits_for_the_answer_that_decides_its_error() {
-    let mut world = World::new(3);
-    world.down(2);
-    let (_, command) = adopt(&mut world, other_owner());
-    let missing = || both(Said::Missing, Said::HeldByOther(None));
-    world.answer(0, &command, missing());
-    world.no_event();
-    world.answer(1, &command, missing());
-    let reason = failure(world.event()).reason;
-    assert!(
-        matches!(reason, AcquireFailure::Contended { .. }),
-        "{reason:?}"
-    );
+    for wait in [Wait::Try, Wait::Until(at(60_000))] {
+        let mut world = World::new(3);
+        world.down(2);
+        let request = AcquireRequest {
+            adopts: Some(Detached {
+                owner: other_owner(),
+                token: None,
+            }),
+            ..World::request(wait)
+        };
+        world.set.acquire(world.now, request).unwrap();
+        let command = world.command(Operation::HandOver);
+        let missing = || both(Said::Missing, Said::HeldByOther(None));
+        world.answer(0, &command, missing());
+        world.no_event();
+        world.answer(1, &command, missing());
+        let reason = failure(world.event()).reason;
+        assert!(
+            matches!(reason, AcquireFailure::Contended { .. }),
+            "{reason:?}"
+        );
+    }
 }
 
 #[test]
@@ -1866,6 +1955,35 @@ fn a_key_that_may_not_be_deleted_stays_only_if_it_was_granted() {
         assert_eq!(release.to, nodes(&[0]));
         world.answer(0, &release, failed("NOPERM no permissions to run 'del'"));
         world.set.close(world.now, Instant::NEVER);
+        assert_eq!(world.event(), Event::Closed(Closed { unconfirmed }));
+    }
+}
+
+/// Node 2 has not granted the lock. Its answer to a renewal or a repair shows that it has our key.
+#[test]
+fn closing_names_a_node_that_got_the_key_later_and_may_not_delete_it() {
+    let unreplicated = Said::TooFewReplicas { got: 0, wanted: 1 };
+    for repaired in [None, Some(Said::Done), Some(unreplicated)] {
+        let mut world = World::new(3);
+        let lock = hold_without_node_2(&mut world);
+        let renewal = world.first_renewal();
+        world.answer(0, &renewal, Said::Done);
+        world.answer(1, &renewal, Said::Done);
+        if let Some(said) = repaired {
+            world.answer(2, &renewal, Said::Missing);
+            let repair = world.command(Operation::Repair);
+            world.answer(2, &repair, said);
+        } else {
+            world.answer(2, &renewal, Said::Done);
+        }
+        assert!(matches!(world.event(), Event::Extended(_)));
+        world.set.cancel(world.now, lock);
+        let release = world.command(Operation::Release);
+        world.answer(0, &release, Said::Done);
+        world.answer(1, &release, Said::Done);
+        world.answer(2, &release, failed("NOPERM no permissions to run 'del'"));
+        world.set.close(world.now, Instant::NEVER);
+        let unconfirmed = nodes(&[2]);
         assert_eq!(world.event(), Event::Closed(Closed { unconfirmed }));
     }
 }

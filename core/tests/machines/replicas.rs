@@ -718,6 +718,27 @@ fn a_mark_that_only_one_node_of_three_has_replicated_is_not_verified() {
     assert_unverified(&mut world, &[1, 2]);
 }
 
+/// The client stops sending the mark a minute after the end of the lease.
+#[test]
+fn a_mark_that_no_replica_confirms_does_not_keep_the_client_from_closing() {
+    let mut world = World::with(&replicated(1, Replication::new(1)));
+    let lock = world.hold();
+    world
+        .set
+        .finish(world.now, lock, millis(3_600_000))
+        .unwrap();
+    world.set.close(world.now, at(3_600_000));
+    let short = Said::TooFewReplicas { got: 0, wanted: 1 };
+    for second in 0..70 {
+        world.now = at(second * 1_000);
+        world.set.handle_timeout(world.now);
+        if let Some(mark) = world.poll_command() {
+            world.answer(0, &mark, both(Said::Done, short.clone()));
+        }
+    }
+    assert!(world.set.is_closed());
+}
+
 /// Node 2 is frozen, but it might as well be waiting for its replica. Twice the timeout is longer than the round.
 #[test]
 fn a_split_vote_waits_for_replicas_for_at_most_half_of_the_round() {
@@ -822,8 +843,12 @@ fn a_connection_that_ends_during_wait_does_not_hide_a_loss() {
     wire.receive("*4\r\n:1\r\n:0\r\n:1\r\n:0\r\n");
     wire.break_off("failover");
     wire.to(at(20_000));
-    let is_loss =
-        |it: &Event| matches!(it, Event::Released(it) if it.verdict == Verdict::ExpiredEarlier);
+    let is_loss = |it: &Event| match it {
+        Event::Released(it) => {
+            it.verdict == Verdict::ExpiredEarlier && it.report.missing == nodes(&[0])
+        }
+        _ => false,
+    };
     assert!(wire.events().iter().any(is_loss));
 }
 
