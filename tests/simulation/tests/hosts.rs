@@ -16,8 +16,9 @@ use std::env;
 use std::sync::{Arc, Mutex};
 
 use quorlock_driver::{
-    AcquireError, Client, Drift, ExtendError, Fairness, Holder, Job, JobRun, JobTurn, Limits,
-    LostCause, Problem, Request, RestartCheck, RunError, Runtime, Verdict,
+    AcquireError, Client, Drift, ExtendError, Fairness, Fencing, Holder, Job, JobRun, JobTurn,
+    Limits, LostCause, Problem, Replication, Request, RequestError, RestartCheck, RunError,
+    Runtime, Ticket, TicketError, Verdict,
 };
 use quorlock_groups::{MultiRequest, Placement, Semaphore, Shards, ShardsError, permit_keys};
 use quorlock_simulation::hosts::Hosts;
@@ -768,6 +769,13 @@ fn a_semaphore_does_not_pause_beyond_its_deadline() {
         world.sleep(Duration::from_secs(2)).await;
         let ended = within(&world, Duration::from_millis(20), acquiring).await;
         assert!(ended.is_some());
+        // if time is left after the pause, the caller asks again
+        let permit = client.lock("cpu#0").auto_extend(false);
+        let permits = Semaphore::over([permit.ttl(SECOND / 5)]);
+        let mut acquiring = pin!(permits.acquire_within(SECOND * 9 / 10));
+        assert!(smol::future::poll_once(&mut acquiring).await.is_none());
+        world.sleep(SECOND / 2).await;
+        assert!(acquiring.await.unwrap().is_held());
     });
 }
 
@@ -904,6 +912,49 @@ fn a_release_without_a_task_still_reports_a_loss() {
         let cause = is_deleted.then_some(LostCause::KeyMissing);
         assert_eq!(release.lost.map(|it| it.cause), cause);
     }
+}
+
+/// The task has not yet taken some of the requests when it ends.
+#[test]
+fn all_calls_end_with_the_task_of_their_client_and_count_once() {
+    let world = Hosts::new(1, 0);
+    let [client] = connected(&world);
+    world.clone().run(async move {
+        let guard = client.lock("held").acquire().await.unwrap();
+        let mut inspection = pin!(client.inspect("held"));
+        assert!(smol::future::poll_once(&mut inspection).await.is_none());
+        let mut requests = ["a", "b", "c", "d"].map(|key| Box::pin(client.lock(key).acquire()));
+        for request in &mut requests {
+            assert!(smol::future::poll_once(request).await.is_none());
+        }
+        world.drop_task();
+        let inspected = within(&world, SECOND, inspection).await;
+        assert!(matches!(inspected, Some(Err(RequestError::Closed))));
+        for request in requests {
+            let acquired = within(&world, SECOND, request).await;
+            assert!(matches!(acquired, Some(Err(AcquireError::Closed))));
+        }
+        let extended = within(&world, SECOND, guard.extend(SECOND)).await;
+        assert!(matches!(extended, Some(Err(ExtendError::Lost(_)))));
+        drop(guard);
+        let metrics = client.metrics();
+        assert_eq!((metrics.failed, metrics.dropped), (4, 1));
+    });
+}
+
+/// The requests are larger than the buffer of the connection, so some of them wait in the core.
+#[test]
+fn requests_go_out_as_soon_as_a_full_socket_has_room_again() {
+    let world = Hosts::new(1, 0);
+    let [client] = connected(&world);
+    world.clog(0, SECOND / 2);
+    let mut requests = Vec::new();
+    for number in 0..100 {
+        requests.push(world.spawn(client.lock(format!("{number:04000}")).acquire()));
+        pass(&world, SECOND / 1_000);
+    }
+    pass(&world, SECOND / 2);
+    assert_eq!(client.metrics().acquired, 100);
 }
 
 fn client_for_each_node(world: &Hosts) -> [Client; 2] {
@@ -1338,6 +1389,7 @@ fn a_host_asks_for_the_lead_again_if_it_has_lost_it_before_its_task_ran() {
         world.delete(0, "key");
         world.sleep(INTERVAL).await;
         assert!(lead.await.unwrap().is_some());
+        assert_eq!(world.look(0, &"key".into()), None, "the next host can lead");
     });
 }
 
@@ -1691,14 +1743,22 @@ fn each_loss_is_counted_once() {
     }
 }
 
+/// The first request fails because the node is down, and the last one because the client refuses it.
 #[test]
-fn a_request_that_the_client_refuses_counts_as_failed() {
+fn the_metrics_count_failed_requests_and_the_time_waited() {
     let world = Hosts::new(1, 0);
+    world.refuse(0, SECOND * 2);
     let client = world.builder().build().unwrap();
     world.run(async move {
+        client.lock("key").acquire_within(SECOND).await.unwrap_err();
+        let mut waited = Duration::ZERO;
+        for key in ["a", "b"] {
+            waited += client.lock(key).acquire().await.unwrap().grant().waited;
+        }
         client.close(INTERVAL).await;
         assert!(client.lock("key").acquire().await.is_err());
-        assert_eq!(client.metrics().failed, 1);
+        let metrics = client.metrics();
+        assert_eq!((metrics.failed, metrics.waited), (2, waited));
     });
 }
 
@@ -1871,6 +1931,32 @@ fn a_host_in_doubt_names_a_node_that_is_frozen() {
     assert_eq!(error.refusal().unwrap().problems.len(), 1, "{error}");
 }
 
+/// Another host runs the job all the time. The waiting host is in doubt if the node is frozen for longer than a mark lasts.
+#[test]
+fn a_host_that_gives_up_says_why() {
+    let error_after = |outage, closes: bool| {
+        let world = Hosts::new(1, 0);
+        let [first, other] = connected(&world);
+        let _guard = world.run(first.lock("job").acquire()).unwrap();
+        let job = other.job("job").every(SECOND * 8);
+        let turn = world.spawn(async move { job.acquire_within(SECOND * 10).await });
+        pass(&world, SECOND);
+        world.freeze(0, outage);
+        pass(&world, SECOND * 5);
+        if closes {
+            world.run(async move { other.close(SECOND).await });
+        }
+        world.run(turn).unwrap_err()
+    };
+    let error = error_after(Duration::ZERO, false);
+    assert!(matches!(error, AcquireError::Contended { .. }), "{error}");
+    let error = error_after(SECOND * 4, false);
+    assert!(matches!(error, AcquireError::MayBeDone { .. }), "{error}");
+    assert_eq!(error.refusal().unwrap().problems.len(), 1, "{error}");
+    let error = error_after(SECOND * 4, true);
+    assert!(matches!(error, AcquireError::Closed), "{error}");
+}
+
 /// A host waits on a node where it can't get the lock, and which shows no mark. After `span`, its connection breaks. If `is_replaced`,
 /// the address then leads to another server, as it does when a host learns of a failover. The lock is free afterwards.
 fn turn_after_new_connection(span: Duration, is_replaced: bool) -> Result<JobTurn, AcquireError> {
@@ -1924,6 +2010,26 @@ fn a_host_takes_over_a_failed_job_although_one_of_three_nodes_has_restarted() {
         world.restart_empty(0);
         world.sleep(INTERVAL * 3 / 5).await;
         guard.release().await;
+        turn.await
+    });
+    assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{turn:?}");
+}
+
+/// The connection breaks between the grant and the next step of the host's task. No server is known to be new.
+#[test]
+fn a_host_takes_over_a_failed_job_although_its_node_is_down_right_after_the_grant() {
+    let world = Hosts::new(1, 0);
+    let [first, second] = connected(&world);
+    let turn = world.clone().run(async move {
+        let guard = first.lock("job").acquire().await.unwrap();
+        let job = second.job("job").every(INTERVAL);
+        let mut turn = pin!(job.acquire_within(INTERVAL));
+        assert!(within(&world, INTERVAL * 3 / 5, &mut turn).await.is_none());
+        guard.release().await;
+        world.sleep(SECOND / 10).await;
+        world.refuse(0, SECOND);
+        world.cut(0);
+        world.sleep(SECOND / 10).await;
         turn.await
     });
     assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{turn:?}");
@@ -2069,6 +2175,89 @@ fn unlock_does_not_wait_for_a_key_that_it_will_keep() {
     });
 }
 
+/// Two owners have one node each, so they block the lock. While `unlock` waits, one of them may give up, or the third node may
+/// freeze. Then the first owner may be about to get the lock, or may have it.
+#[test]
+fn unlock_deletes_a_key_without_a_quorum_only_if_it_still_blocks_the_lock() {
+    for (gives_up, freezes) in [(false, false), (true, false), (false, true)] {
+        let world = Hosts::new(3, 0);
+        let [operator] = connected(&world);
+        let owners = client_for_each_node(&world);
+        let [_first, second] = owners.map(|it| world.run(it.lock("key").acquire()).unwrap());
+        let unlocked = world.spawn(async move { operator.unlock("key").await });
+        pass(&world, SECOND / 10);
+        if gives_up {
+            world.run(second.release());
+        }
+        if freezes {
+            world.freeze(2, INTERVAL);
+        }
+        world.run(unlocked).unwrap();
+        let is_kept = world.look(0, &"key".into()).is_some();
+        assert_eq!(is_kept, gives_up || freezes, "{gives_up}, {freezes}");
+    }
+}
+
+/// Too few nodes are free because of the new holder. So the other key is not in the way.
+#[test]
+fn unlock_keeps_a_key_without_a_quorum_beside_a_new_holder() {
+    let world = Hosts::new(3, 0);
+    let [client] = connected(&world);
+    let [stray, _] = client_for_each_node(&world);
+    world.clone().run(async move {
+        let _key = stray.lock("key").acquire().await.unwrap();
+        let found = client.inspect("key").await.unwrap();
+        let _guard = client.lock("key").acquire().await.unwrap();
+        let status = client.unlock_owners("key", &found).await.unwrap();
+        assert!(matches!(status.holder, Holder::Held { .. }), "{status:?}");
+        assert!(world.look(0, &"key".into()).is_some());
+    });
+}
+
+/// One node is down, so the old mark may be left there. But all marks have the same owner.
+#[test]
+fn unlock_keeps_the_mark_of_the_next_run() {
+    let world = Hosts::new(3, 0);
+    world.refuse(2, INTERVAL);
+    let [host, operator] = connected(&world);
+    let job = || host.job("job").every(INTERVAL);
+    let run = || world.run(job().run(async { Ok::<_, ()>(()) }));
+    assert_eq!(run(), Ok(JobRun::Done(())));
+    let unlocked = world.spawn(async move { operator.unlock("job").await });
+    pass(&world, SECOND / 20);
+    assert_eq!(run(), Ok(JobRun::Done(())));
+    world.run(unlocked).unwrap();
+    assert!(matches!(run(), Ok(JobRun::DoneElsewhere(_))));
+}
+
+/// The near nodes are connected already, and they are a quorum.
+#[test]
+fn a_new_client_unlocks_a_key_on_a_distant_node_too() {
+    let world = Hosts::new(3, 0).distant(&[100]);
+    let [host, _] = client_for_each_node(&world);
+    world.clone().run(async move {
+        let guard = host.lock("job").acquire().await.unwrap();
+        guard.finish(INTERVAL).await;
+        let operator = world.builder().build().unwrap();
+        operator.ready(SECOND).await.unwrap();
+        operator.unlock("job").await.unwrap();
+        assert_eq!(world.look(0, &"job".into()), None);
+    });
+}
+
+#[test]
+fn inspections_at_the_same_time_get_their_own_answers() {
+    let world = Hosts::new(1, 0);
+    let [client] = connected(&world);
+    world.clone().run(async move {
+        let _guard = client.lock("held").acquire().await.unwrap();
+        let both = smol::future::zip(client.inspect("held"), client.inspect("free"));
+        let (held, free) = within(&world, SECOND, both).await.unwrap();
+        assert!(matches!(held.unwrap().holder, Holder::Held { .. }));
+        assert_eq!(free.unwrap().holder, Holder::Free);
+    });
+}
+
 /// The mark goes to all nodes. But the last one was never asked for the lock, so it can't make up for the key that is gone.
 #[test]
 fn a_job_is_not_done_if_its_key_is_missing_on_a_bare_quorum() {
@@ -2167,6 +2356,24 @@ fn a_host_waits_beyond_its_patience_only_if_it_has_seen_the_job_run() {
             .unwrap_err();
         assert_eq!(error.refusal().unwrap().waited.as_secs(), seconds);
     }
+}
+
+/// The node has no replica, so the host can't get the lock even after the other key is gone.
+#[test]
+fn with_replicas_a_host_waits_beyond_its_patience_only_if_the_job_still_runs() {
+    let world = Hosts::new(1, 0);
+    let host = world
+        .builder()
+        .replicas(Replication::new(1))
+        .build()
+        .unwrap();
+    let [first] = connected(&world);
+    let guard = world.run(first.lock("report").acquire()).unwrap();
+    let turn = wait_for_report(&world, host.lock("report"));
+    pass(&world, SECOND * 5);
+    drop(guard);
+    let error = world.run(turn).unwrap_err();
+    assert!(world.time() < INTERVAL + SECOND * 5, "{error}");
 }
 
 /// A new request would not know that the key was deleted, and would lose its place in a fair queue.
@@ -2369,6 +2576,66 @@ fn a_late_mark_on_one_node_does_not_hide_that_the_others_have_expired() {
     }
 }
 
+/// A host waits for a job that runs on nodes 1 and 2. Then it reaches only node 0 for `outage`, and finds a `mark` there. The job
+/// ends at the start of the outage, and leaves a mark that lasts for `rest`. Without `rest`, it fails much later.
+fn turn_after_a_single_mark(
+    mark: Duration,
+    outage: Duration,
+    rest: Option<Duration>,
+) -> Result<JobTurn, AcquireError> {
+    let world = Hosts::new(3, 0).distant(&[0, 10, 10]);
+    let [single, _] = client_for_each_node(&world);
+    let (host, addresses) = client_with_own_addresses(&world, 2);
+    let [first] = connected(&world);
+    world.clone().run(async move {
+        let single = single.lock("job").acquire().await.unwrap();
+        let guard = first.lock("job").acquire().await.unwrap();
+        let job = host.job("job").at_least(SECOND * 4);
+        let turn = world.spawn(async move { job.acquire_within(INTERVAL).await });
+        world.sleep(SECOND * 2).await;
+        for address in addresses[1..].iter().filter(|_| !outage.is_zero()) {
+            world.partition(*address, outage);
+        }
+        single.finish(mark).await;
+        if let Some(rest) = rest {
+            guard.finish(rest).await;
+        } else {
+            world.sleep(SECOND * 8).await;
+            guard.release().await;
+        }
+        turn.await
+    })
+}
+
+/// A short mark may have been written late. A long one has not, so the marks of the other nodes would last as long.
+#[test]
+fn a_single_mark_stops_a_host_only_if_other_marks_may_have_expired_unseen() {
+    for outage in (1_000..1_800).step_by(100).map(Duration::from_millis) {
+        let turn = turn_after_a_single_mark(SECOND * 2, outage, Some(SECOND));
+        let is_skipped = matches!(turn, Err(AcquireError::MayBeDone { .. }));
+        assert!(is_skipped, "{outage:?}: {turn:?}");
+    }
+    for (mark, outage) in [(SECOND * 3, Duration::ZERO), (INTERVAL, SECOND * 3)] {
+        let turn = turn_after_a_single_mark(mark, outage, None);
+        assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{mark:?}: {turn:?}");
+    }
+}
+
+#[test]
+fn a_job_may_run_again_when_too_few_marks_are_left() {
+    for marks in [[SECOND * 10, INTERVAL], [INTERVAL, SECOND * 10]] {
+        let world = Hosts::new(3, 0);
+        for (client, mark) in client_for_each_node(&world).into_iter().zip(marks) {
+            let guard = world.run(client.lock("job").acquire()).unwrap();
+            world.run(guard.finish(mark));
+        }
+        let job = world.builder().build().unwrap().job("job").every(INTERVAL);
+        let run = world.run(job.run(async { Ok::<_, ()>(()) }));
+        let is_soon = matches!(run, Ok(JobRun::DoneElsewhere(left)) if left <= SECOND * 10);
+        assert!(is_soon, "{run:?}");
+    }
+}
+
 /// A host is cut off for longer than its lease, so a second host runs the job too, and marks it. The late mark of the first host
 /// finds that mark.
 #[test]
@@ -2449,6 +2716,17 @@ fn a_renewal_that_is_granted_too_late_says_so() {
         guard.extend(SECOND / 20).await.unwrap_err().to_string()
     });
     assert!(error.contains("answered too late"), "{error}");
+}
+
+/// The server has joined a cluster, and another node has the slot.
+#[test]
+fn a_renewal_that_a_server_refuses_has_its_reply() {
+    let world = Hosts::new(2, 0);
+    let [client, _] = client_for_each_node(&world);
+    let guard = world.run(client.lock("key").acquire()).unwrap();
+    world.promote(0, 1);
+    let error = world.run(async move { guard.extend(SECOND * 10).await.unwrap_err() });
+    assert!(error.to_string().contains("MOVED"), "{error}");
 }
 
 #[test]
@@ -2692,6 +2970,41 @@ fn a_host_stops_looking_for_its_mark_if_a_quorum_lacks_it() {
     });
 }
 
+/// The release is verified, but the host can't confirm the mark afterwards.
+#[test]
+fn a_host_stops_looking_for_its_mark_when_no_further_look_can_help() {
+    for (trouble, rest, limit) in [
+        ("closed", INTERVAL, SECOND / 20),
+        ("deleted", INTERVAL, SECOND / 20),
+        ("down", INTERVAL, SECOND * 10),
+        ("down", SECOND * 3, SECOND * 3),
+        // the mark ends during the second look
+        ("frozen", SECOND * 3 / 2, SECOND * 3),
+    ] {
+        let world = Hosts::new(4, 0);
+        let [client] = connected(&world);
+        world.clone().run(async move {
+            let guard = client.lock("a").acquire().await.unwrap();
+            let (ended, release) = (world.now(), guard.finish(rest).await);
+            world.sleep(SECOND / 100).await;
+            for node in 0..2 {
+                match trouble {
+                    "closed" => drop(client.close(Duration::ZERO).await),
+                    "deleted" => world.delete(node, "a"),
+                    "down" => {
+                        world.refuse(node, INTERVAL);
+                        world.cut(node);
+                    }
+                    _ => world.freeze(node, INTERVAL),
+                }
+            }
+            let job = client.job("a").every(INTERVAL);
+            let is_marked = within(&world, limit, job.is_marked(&release, ended, rest)).await;
+            assert_eq!(is_marked, Some(false), "{trouble}, {rest:?}");
+        });
+    }
+}
+
 /// A client of one node that can have only one lock.
 fn client_with_one_lock(world: &Hosts, node: &str) -> Client {
     let limits = Limits {
@@ -2775,6 +3088,43 @@ fn a_semaphore_reports_a_permanent_error_only_if_all_permits_have_one() {
             world.sleep(SECOND * 2).await;
             !waiter.await.unwrap_err().is_final()
         })
+    }));
+}
+
+/// The waiter begins with a random permit. One node is down. The other one is healthy, but too distant to answer in time.
+#[test]
+fn a_semaphore_reports_an_outage_rather_than_its_deadline() {
+    assert!(always(|seed| {
+        let world = Hosts::new(2, seed).distant(&[0, 800]);
+        world.refuse(0, INTERVAL);
+        let [down, distant] = client_for_each_node(&world);
+        pass(&world, SECOND * 5);
+        let permits = Semaphore::over([down.lock("a"), distant.lock("b")]);
+        let refused = world.run(async move { permits.acquire_within(SECOND * 3 / 5).await });
+        matches!(refused, Err(AcquireError::Unreachable { .. }))
+    }));
+}
+
+/// A rival holds all permits but the one with the empty name, which the client refuses permanently.
+#[test]
+fn a_waiter_keeps_to_ten_locks_and_does_not_repeat_a_refused_request() {
+    assert!(always(|seed| {
+        let world = Hosts::new(1, seed);
+        let [rival] = connected(&world);
+        let limits = Limits {
+            locks: 10,
+            ..Limits::default()
+        };
+        let take = |key| world.run(rival.lock(key).acquire()).unwrap();
+        let _held: Vec<_> = permit_keys(b"gpu", 20).map(take).collect();
+        let clients = [(); 2].map(|()| world.builder().limits(limits).build().unwrap());
+        let many = Semaphore::new(&clients[0], "gpu", 20);
+        let refused = Semaphore::over(["gpu#0", ""].map(|key| clients[1].lock(key)));
+        let _waiters = [many, refused].map(|it| crowd(&world, &it, 1));
+        pass(&world, SECOND * 20);
+        let failed = clients.map(|it| it.metrics().failed);
+        println!("seed {seed}: {failed:?}");
+        failed[0] == 0 && failed[1] < 10
     }));
 }
 
@@ -2901,4 +3251,12 @@ fn a_ticket_has_the_token_and_the_rest_of_the_lease() {
     let ticket = guard.detach().unwrap();
     assert!(ticket.ends() < std::time::SystemTime::now() + SECOND * 2);
     assert_eq!(ticket.to_string().split(':').nth(4), Some(&*token));
+    // the text of a ticket needs a key, but no token
+    let client = world.builder().fencing(Fencing::Off).build().unwrap();
+    let guard = world.run(client.lock("other").acquire()).unwrap();
+    let ticket = guard.detach().unwrap();
+    let text = ticket.to_string();
+    assert_eq!(text.parse(), Ok(ticket));
+    let without_key = text.replace(":other:", "::");
+    assert_eq!(without_key.parse::<Ticket>(), Err(TicketError));
 }
