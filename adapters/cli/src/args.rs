@@ -246,8 +246,15 @@ fn stray(word: &[u8]) -> Option<&'static str> {
         return Some(STRAY_TICKET);
     }
     // many keys would also be valid host names or paths, so only these forms count
-    let is_url_form =
-        has("://") || word.starts_with(':') && has("@") || word.starts_with('/') && has("pass=");
+    let has_bare_password = |url: &str| {
+        url.starts_with(':') && url.contains('@') || url.starts_with('/') && url.contains("pass=")
+    };
+    let is_url = |text: &str| text.parse::<NodeUrl>().is_ok();
+    let is_node = (has("://") || has_bare_password(&word)) && is_url(&word);
+    let (_, urls) = word.split_once('=').unwrap_or_default();
+    let is_shard = urls
+        .split(',')
+        .any(|it| has_bare_password(it) && is_url(it));
     // a list or a mistyped URL is not valid, but still has the password
     let has_password = |after_scheme: &str| {
         let login_and_host = after_scheme.split('/').next().unwrap_or_default();
@@ -259,10 +266,9 @@ fn stray(word: &[u8]) -> Option<&'static str> {
             || has("pass=")
     };
     let mut after_schemes = SCHEMES.iter().flat_map(|scheme| word.split(scheme).skip(1));
-    let is_node = is_url_form && word.parse::<NodeUrl>().is_ok();
     // the `:` before the password is missing, or a password follows an unknown scheme
     let has_login = has("@") && (SCHEMES.iter().any(|it| word.starts_with(it)) || has("://:"));
-    if is_node || has_login || after_schemes.any(has_password) {
+    if is_node || is_shard || has_login || after_schemes.any(has_password) {
         return Some(STRAY_URL);
     }
     has("-----begin ").then_some(STRAY_PEM)
