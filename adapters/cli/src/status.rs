@@ -487,6 +487,19 @@ mod tests {
         }
     }
 
+    /// The silent nodes may have the key of the holder.
+    #[test]
+    fn unlock_names_the_wait_if_one_of_its_reads_has_too_few_answers() {
+        let (owner, left) = (Bytes::from("owner"), None);
+        let held = with_keys(Holder::Held { owner, left }, &[Some(&b"owner"[..]); 2]);
+        let split = with_keys(Holder::Unknown, &[Some(b"owner"), None]);
+        let mut unread = with_keys(Holder::Unknown, &[None]);
+        unread.nodes.extend(of_one_node(Holder::Unknown).nodes);
+        for (former, now) in [(&held, &unread), (&unread, &split)] {
+            assert!(why_kept(former, now, 2).is_some_and(|it| it.contains("--wait")));
+        }
+    }
+
     /// After a failure, the operator would try again, and take the lock from the waiter.
     #[test]
     fn a_waiter_that_gets_the_lock_does_not_make_unlock_fail() {

@@ -487,6 +487,9 @@ fn list_goes_on_if_the_slot_of_its_probe_has_no_primary() {
     Connection::to(&node).order(&["CLUSTER", "DELSLOTS", &slot]);
     let list = outcome(quorlock_on("list", &[node.url()], &["--cluster"]));
     assert!(list.stdout.contains("`job`: done"), "{}", list.stderr);
+    // a primary that the client does not know may have more locks
+    assert_eq!(list.code(), 69, "{}", list.stderr);
+    assert!(list.stderr.contains("may be incomplete"), "{}", list.stderr);
 }
 
 /// As in Docker. A command that started under a lock from the seed would be killed, because no renewal reaches the primary.

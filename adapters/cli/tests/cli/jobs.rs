@@ -291,6 +291,16 @@ fn a_ticket_is_taken_up_once() {
 }
 
 #[test]
+fn the_wait_for_the_nodes_ends_with_the_lease_of_a_ticket() {
+    let owner = format!("{}-{}", "1".repeat(32), "0".repeat(11));
+    let ticket = format!("quorlock-ticket-1:key:500:{}:5:{owner}", u64::MAX);
+    let arguments = ["--wait", "20s", "--ticket", &ticket, "true"];
+    let ran = outcome(run_on(&["127.0.0.1:1".to_owned()], &arguments));
+    assert_eq!(ran.code(), 69, "{}", ran.stderr);
+    assert!(ran.took < Duration::from_secs(10), "{:?}", ran.took);
+}
+
+#[test]
 fn embedded_nodes_have_the_replicas_that_the_command_wants() {
     let ran = outcome(run_on(
         &[],

@@ -177,6 +177,32 @@ fn a_chain_of_short_steps_is_dead_in_time_while_a_debugger_holds_the_keeper() {
     assert_eq!(finish_after_resume(running, &fleet).code(), 74);
 }
 
+/// Each step waits for the next one. If `quorlock` killed one step at a time, the last one would outlive the lease by seconds.
+#[cfg(target_os = "linux")]
+#[test]
+fn nested_steps_die_together_while_a_debugger_holds_the_keeper() {
+    use nix::sys::{ptrace, wait::waitpid};
+
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = "echo $PPID > keeper; \
+        nest() { [ $1 = 0 ] && exec sh last; nest $(($1 - 1)) & wait; }; nest 150";
+    fs::write(marks.path("last"), STUBBORN).unwrap();
+    let (running, last) = start(&fleet, &marks, "2s", "0s", script);
+    let keeper = nix::unistd::Pid::from_raw(marks.pid("keeper").as_raw_pid());
+    if let Err(error) = ptrace::seize(keeper, ptrace::Options::empty()) {
+        return println!("LEFT OUT: this user may not trace a process: {error}");
+    }
+    ptrace::interrupt(keeper).unwrap();
+    waitpid(keeper, None).unwrap();
+    fleet[0].pause();
+    let paused = Instant::now();
+    let took = wait_for_death(last).duration_since(paused);
+    ptrace::detach(keeper, None).unwrap();
+    assert!(took < Duration::from_secs(3), "{took:?}");
+    assert_eq!(finish_after_resume(running, &fleet).code(), 74);
+}
+
 /// Killing them takes time. A single process would get `SIGKILL` 150 ms before the end.
 #[test]
 fn a_command_with_many_processes_is_killed_earlier() {
@@ -378,6 +404,21 @@ fn overtaken_ends_the_command_at_once() {
         let kept = Connection::to(server).call(&["GET", "key"]);
         assert_eq!(kept.value(), quorlock_resp::Value::Bulk(b"thief"));
     }
+}
+
+/// The keeper is already ending the step when a renewal finds the other owner. The step is dead before the lease ends.
+#[test]
+fn another_owner_is_reported_while_the_steps_of_a_killed_script_end() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = "trap '' TERM; touch work; while [ -e work ]; do sleep 0.02; done & \
+        echo $$ > part; mv part pid; wait";
+    let (running, pid) = start(&fleet, &marks, "3s", "2s", script);
+    Connection::to(&fleet[0]).order(&["SET", "key", "thief"]);
+    kill_process(pid, Signal::KILL).unwrap();
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
+    assert_eq!(outcome.event("lost")["cause"], "another owner has it");
 }
 
 #[test]

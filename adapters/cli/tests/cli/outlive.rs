@@ -2,12 +2,13 @@
 
 use core::time::Duration;
 use std::fs;
+use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::thread;
 use std::time::UNIX_EPOCH;
 
-use quorlock_tests::servers::Fleet;
+use quorlock_tests::servers::{Fleet, Options, Server};
 use quorlock_tests::{make_pipe, turn};
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, getpgid, kill_process, kill_process_group, prlimit,
@@ -15,7 +16,7 @@ use rustix::process::{
 
 use super::support::{
     Marks, Running, assert_empty, lives, preload, pttl, quorlock_on, run_on, run_preloaded,
-    run_script, state, through, wait_for_death, wait_until,
+    run_script, state, through, wait_for_death, wait_for_stop, wait_until,
 };
 use super::terminal::Shell;
 
@@ -185,6 +186,7 @@ fn a_keeper_that_dies_takes_the_command_along() {
     let outcome = running.finish();
     assert_eq!(outcome.code(), 137);
     assert!(outcome.stderr.contains("lock-keeper"), "{}", outcome.stderr);
+    assert!(outcome.stderr.contains("was killed"), "{}", outcome.stderr);
     assert_empty(&fleet);
 }
 
@@ -535,6 +537,29 @@ fn as_the_first_process_it_ends_by_a_signal() {
     }
 }
 
+#[test]
+fn as_the_first_process_it_keeps_ignoring_a_signal() {
+    let _turn = turn::take();
+    let server = Server::start(&Options::new().with_password("s3cret"));
+    let marks = Marks::new();
+    let pipe = marks.path("password");
+    make_pipe(&pipe);
+    let mut plain = run_on(&[server.address().to_string()], &["key", "true"]);
+    plain.env("QUORLOCK_PASSWORD_FILE", &pipe);
+    let plain = through(&["nohup"], &plain);
+    let Some(command) = in_namespace(&["--mount-proc", "--kill-child"], &plain) else {
+        return;
+    };
+    let running = Running::start(command);
+    // this returns when `quorlock` has opened the pipe to read it
+    let mut writer = fs::OpenOptions::new().write(true).open(&pipe).unwrap();
+    kill_process(running.child(), Signal::HUP).unwrap();
+    writer.write_all(b"s3cret").unwrap();
+    drop(writer);
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
+}
+
 /// Once `run` has started the command, it passes signals on.
 #[test]
 fn as_the_first_process_it_passes_signals_on() {
@@ -647,6 +672,33 @@ fn a_command_that_has_ended_in_time_is_no_loss_just_before_the_end_of_validity()
         let now = UNIX_EPOCH.elapsed().unwrap();
         thread::sleep(Duration::from_millis(until - 7).saturating_sub(now));
     });
+}
+
+/// `quorlock` and the keeper are both stopped, so nothing ends the command in time.
+#[test]
+fn a_command_that_has_ended_by_itself_after_the_lease_is_a_loss() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = "echo $$ > part; mv part pid; while [ -e pid ]; do sleep 0.02; done";
+    let running = run_script(&fleet, &marks, &["--ttl", "2s"], script);
+    let pid = marks.pid("pid");
+    let keeper = parent(pid);
+    for process in [running.pid(), keeper] {
+        kill_process(process, Signal::STOP).unwrap();
+        wait_for_stop(process);
+    }
+    wait_until("the end of the lease", || {
+        (pttl(&fleet[0], "key") < 0).then_some(())
+    });
+    fs::remove_file(marks.path("pid")).unwrap();
+    wait_for_death(pid);
+    kill_process(keeper, Signal::CONT).unwrap();
+    wait_for_death(keeper);
+    running.signal(Signal::CONT);
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
+    let words = "ms AFTER the end of validity";
+    assert!(outcome.stderr.contains(words), "{}", outcome.stderr);
 }
 
 /// `quorlock` continues between its last deadline for the keeper and the end of validity, and must not enforce that deadline.

@@ -140,6 +140,9 @@ fn a_log_variable_that_is_not_valid_gives_one_warning() {
         let log: Vec<_> = log.filter(|it| !it.starts_with("quorlock: ")).collect();
         assert!(log.len() == 1 && log[0].contains("RUST_LOG"), "{log:?}");
     }
+    let mut quiet = run_on(&[], &["--embedded", "1", "--quiet", "key", "true"]);
+    quiet.env("RUST_LOG", "quorlock=loud");
+    assert_eq!(outcome(quiet).stderr, "");
 }
 
 /// The client repeats a refused renewal many times a second.

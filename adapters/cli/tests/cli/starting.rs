@@ -11,7 +11,7 @@ use super::support::{Marks, Running, assert_empty, outcome, run_preloaded, wait_
 use super::terminal::Shell;
 
 /// A `quorlock run` that runs the C statements `instead` when the process `parent` starts a child other than the witness.
-/// They must call `SPAWN`.
+/// They must call `SPAWN`, or set `result` to an error.
 fn disturbed(fleet: &Fleet, marks: &Marks, parent: &str, instead: &str, words: &[&str]) -> Command {
     let source = format!(
         r#"
@@ -74,6 +74,23 @@ fn a_command_whose_keeper_dies_before_the_start_is_not_called_killed() {
     let outcome = outcome(disturbed(&fleet, &marks, "lock-keeper", instead, &words));
     assert_eq!(outcome.code(), 137, "{}", outcome.stderr);
     assert!(outcome.stderr.contains("not started"), "{}", outcome.stderr);
+}
+
+/// Only arguments that are too long are a fault of the command.
+#[test]
+fn the_status_tells_why_the_keeper_can_not_start_a_process() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    for (error, code, text) in [
+        ("EAGAIN", 71, "the command was not started"),
+        ("E2BIG", 126, "true: Argument list too long"),
+    ] {
+        let (instead, words) = (format!("result = {error};"), ["key", "true"]);
+        let outcome = outcome(disturbed(&fleet, &marks, "lock-keeper", &instead, &words));
+        assert_eq!(outcome.code(), code, "{}", outcome.stderr);
+        assert!(outcome.stderr.contains(text), "{}", outcome.stderr);
+        assert_empty(&fleet);
+    }
 }
 
 #[test]
@@ -203,6 +220,29 @@ fn the_command_does_not_start_after_the_lease() {
     assert!(!marks.path("ran").exists(), "{}", outcome.stderr);
     let text = "lost `key`: it could not be renewed in time; the command was not started";
     assert!(outcome.stderr.contains(text), "{}", outcome.stderr);
+}
+
+/// The keeper hangs after it has said that it is ready. It reads the order to start only after its deadline.
+#[test]
+fn a_command_whose_start_comes_too_late_is_not_called_dead() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let source = r#"
+        #define _GNU_SOURCE
+        #include <string.h>
+        #include <sys/socket.h>
+        #include <unistd.h>
+
+        ssize_t send(int to, const void *bytes, size_t length, int flags) {
+            ssize_t sent = sendto(to, bytes, length, flags, 0, 0);
+            if (memmem(bytes, length, "\"Ready\"", 7)) sleep(1);
+            return sent;
+        }"#;
+    let words = ["--ttl", "1s", "key", "touch", "ran"];
+    let outcome = outcome(run_preloaded(&fleet, &marks, source, &words));
+    assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
+    assert!(!marks.path("ran").exists(), "{}", outcome.stderr);
+    assert!(outcome.stderr.contains("not started"), "{}", outcome.stderr);
 }
 
 /// A new child is in the process group of the keeper until it sets its own. If `quorlock` kills it at that moment, the keeper must

@@ -6,6 +6,7 @@ use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Fleet, Make, Options, Server};
 use quorlock_tests::{on_each_make, ports, turn};
+use quorlock_tokio::Owner;
 use serde_json::Value;
 
 use super::observed::hold_as;
@@ -330,6 +331,7 @@ fn unlock_needs_no_votes() {
     let told = outcome(quorlock_on("unlock", &[server.url()], &arguments));
     assert_eq!(told.code(), 69);
     assert!(told.stderr.contains("not taken away"), "{}", told.stderr);
+    assert!(told.stderr.contains("not from quorlock"), "{}", told.stderr);
 }
 
 /// A user who took that key for a failure might delete it by hand.
@@ -347,6 +349,21 @@ fn unlock_says_why_it_leaves_a_key() {
     assert_reason("just getting the lock");
     node.order(&["SET", "key", "data of another program", "PX", "9000"]);
     assert_reason("may still have the key");
+    // the node refuses to delete a key without a lease, a mark, and the key of a holder
+    let owner = format!("{}-{:011}", "a".repeat(32), 1);
+    let mark = String::from_utf8(Owner::DONE.text().to_vec()).unwrap();
+    for (servers, words) in [
+        (&fleet[..1], &[&*owner][..]),
+        (&fleet[..1], &[&mark, "PX", "60000"]),
+        (&fleet[..], &[&owner, "PX", "60000"]),
+    ] {
+        node.order(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
+        for server in servers {
+            Connection::to(server).order(&[&["SET", "key"], words].concat());
+        }
+        node.order(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+        assert_reason("may still have the key");
+    }
 }
 
 /// The two other nodes may have the mark of a job, which would block the lock.

@@ -296,6 +296,22 @@ fn secrets_come_from_pipes() {
     }
 }
 
+/// A second attempt to open the pipe would wait for another writer.
+#[test]
+fn a_named_pipe_with_the_password_is_opened_once() {
+    let _turn = turn::take();
+    let server = Server::start(&Options::new().with_password("s3cret"));
+    let marks = Marks::new();
+    let pipe = marks.path("password");
+    make_pipe(&pipe);
+    let mut command = run_on(&[server.address().to_string()], &["key", "true"]);
+    command.env("QUORLOCK_PASSWORD_FILE", &pipe);
+    let running = Running::start(command);
+    fs::write(&pipe, "s3cret").unwrap();
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
+}
+
 /// As with `--password-file <(pass redis)`, which asks the user for a passphrase.
 #[test]
 fn the_wait_for_a_password_is_no_part_of_the_wait_for_the_nodes() {
