@@ -247,14 +247,15 @@ fn stray(word: &[u8]) -> Option<&'static str> {
     }
     // many keys would also be valid host names or paths, so only these forms count
     let has_bare_password = |url: &str| {
-        url.starts_with(':') && url.contains('@') || url.starts_with('/') && url.contains("pass=")
+        let has_parameter = url.contains("?pass=") || url.contains("&pass=");
+        url.starts_with(':') && url.contains('@') || url.starts_with('/') && has_parameter
     };
     let is_url = |text: &str| text.parse::<NodeUrl>().is_ok();
     let is_node = (has("://") || has_bare_password(&word)) && is_url(&word);
     let (_, urls) = word.split_once('=').unwrap_or_default();
-    let is_shard = urls
-        .split(',')
-        .any(|it| has_bare_password(it) && is_url(it));
+    // a comma separates URLs, or belongs to a password
+    let mut urls = urls.split(',').chain([urls]).map(str::trim);
+    let is_shard = urls.any(|it| has_bare_password(it) && is_url(it));
     // a list or a mistyped URL is not valid, but still has the password
     let has_password = |after_scheme: &str| {
         let login_and_host = after_scheme.split('/').next().unwrap_or_default();
