@@ -72,7 +72,7 @@ impl Holding {
                 (state, fields, *left)
             }
             Holder::Unknown => {
-                let state = "unknown, too few nodes could be read";
+                let state = "unknown, too few nodes could be read and trusted";
                 (state.to_owned(), named("unknown"), None)
             }
         };

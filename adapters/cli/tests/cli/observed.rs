@@ -452,7 +452,10 @@ fn a_lock_that_can_not_be_read_is_explained() {
     let lines: Vec<&str> = told.lines().map(|line| &line[21..]).collect();
     let words = format!("{}: WRONGTYPE", fleet[0].address());
     assert!(lines[0].starts_with(&words), "{told}");
-    assert_eq!(lines[1..], ["unknown, too few nodes could be read"]);
+    assert_eq!(
+        lines[1..],
+        ["unknown, too few nodes could be read and trusted"]
+    );
     let told = &seconds(&["--json", "key"]).answers()[0];
     assert!(told["error"].as_str().unwrap().starts_with(&words));
 }
@@ -465,7 +468,10 @@ fn the_list_says_why_a_lock_is_unknown() {
     Connection::to(&fleet[0]).order(&["ACL", "SETUSER", "default", "-eval"]);
     let words = format!("{}: NOPERM", fleet[0].address());
     let text = list(&fleet, &[]);
-    assert_eq!(text.stdout, "`key`: unknown, too few nodes could be read\n");
+    assert_eq!(
+        text.stdout,
+        "`key`: unknown, too few nodes could be read and trusted\n"
+    );
     assert!(text.stderr.contains(&words), "{}", text.stderr);
     let json = &list(&fleet, &["--json"]).answers()[0];
     assert!(json["error"].as_str().unwrap().starts_with(&words));
