@@ -306,9 +306,8 @@ fn a_named_pipe_with_the_password_is_opened_once() {
     make_pipe(&pipe);
     let mut command = run_on(&[server.address().to_string()], &["key", "true"]);
     command.env("QUORLOCK_PASSWORD_FILE", &pipe);
-    let running = Running::start(command);
-    fs::write(&pipe, "s3cret").unwrap();
-    let outcome = running.finish();
+    thread::spawn(move || fs::write(pipe, "s3cret"));
+    let outcome = outcome(command);
     assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
 }
 
