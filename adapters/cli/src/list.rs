@@ -152,7 +152,7 @@ fn lines(found: Vec<(Bytes, Holding, Holder)>) -> Vec<Line> {
     lines
 }
 
-/// Whether the owner of some key has a quorum, if the `forgetful` nodes and those without an answer count for it.
+/// Whether an owner may have a quorum. This assumes that the `forgetful` nodes and the nodes without an answer have its key.
 fn may_be_held(status: &LockStatus, forgetful: &BTreeSet<String>, quorum: usize) -> bool {
     let mut trusted = status.clone();
     trusted.nodes.retain(|(name, _)| !forgetful.contains(name));

@@ -302,7 +302,8 @@ impl CoreClient {
     /// Sets the credentials for a node. Its present connection logs in again, at once or after its handshake. New connections use
     /// them as well. If credentials expire, call this before they do. If the server refuses the new ones, the client closes the
     /// connection, and connects again after a pause. New credentials shorten the long pause after a refusal, and requests then wait
-    /// for the next connection instead of failing at once. If that pause is already over, requests fail until the handshake ends.
+    /// for the next connection instead of failing at once. But if the client is already connecting again, requests fail until that
+    /// handshake ends.
     ///
     /// The client and the server may learn a new password at different times. So after this call, requests go on waiting if the
     /// node refuses a password within 30 s after the end of its last working connection.

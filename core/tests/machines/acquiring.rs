@@ -973,7 +973,7 @@ fn a_single_try_fails_if_it_finds_a_deleted_key() {
     }
     let failed = failure(world.event());
     let (reason, problems) = (failed.reason, failed.problems);
-    // the lock is free when the former holder has renewed its lease, and so has noticed the loss
+    // the former holder notices the loss only at its next renewal, so the lock is not free before that
     let is_later = |it| it >= millis(TTL / 4);
     assert!(
         matches!(reason, AcquireFailure::Contended { free_in } if free_in.is_some_and(is_later)),

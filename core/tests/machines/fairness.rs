@@ -329,7 +329,7 @@ fn a_slow_waiter_moves_back_until_it_gets_an_answer_in_time() {
 
 /// The first round times out and gets no answer. Later, the client is paused for a minute during each of two rounds.
 #[test]
-fn a_slow_waiter_moves_back_after_a_broken_round_and_by_a_limited_time() {
+fn a_broken_round_moves_a_slow_waiter_back_by_a_limited_time() {
     let (mut world, _, _) = waiting(3);
     let (broken, _) = next_round(&mut world);
     answer_late(&mut world, &broken, &Said::ConnectionLost);

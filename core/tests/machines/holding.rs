@@ -968,7 +968,8 @@ fn a_failed_repair_is_left_to_the_next_extension() {
     assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1, 2]));
 }
 
-/// A proxy has lost the reply to the repair. The next renewal finds our key on that node, so another node may lose it.
+/// A proxy has lost the reply to the repair of node 2. The next renewal finds our key there. So the lock survives when node 0 loses
+/// the key.
 #[test]
 fn a_node_that_renews_after_a_failed_repair_counts_again() {
     let (mut world, lock, heal) = healing();

@@ -827,7 +827,7 @@ fn hold_without_node_2(world: &mut World) -> LockId {
 
 /// If node 1 has lost the key, the verdict depends on node 2. Otherwise the client gives that node up, and names it when it closes.
 #[test]
-fn a_client_with_many_releases_repeats_one_on_a_minority_only_for_a_verdict() {
+fn a_busy_client_repeats_a_release_on_a_single_node_only_if_the_verdict_needs_it() {
     for (said, is_needed) in [(Said::Missing, true), (Said::Done, false)] {
         let mut config = config(3);
         (config.limits.locks, config.limits.in_flight) = (4, 4);

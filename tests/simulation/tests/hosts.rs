@@ -2720,7 +2720,7 @@ fn a_renewal_that_is_granted_too_late_says_so() {
 
 /// The server has joined a cluster, and another node has the slot.
 #[test]
-fn a_renewal_that_a_server_refuses_has_its_reply() {
+fn the_error_of_a_refused_renewal_quotes_the_server() {
     let world = Hosts::new(2, 0);
     let [client, _] = client_for_each_node(&world);
     let guard = world.run(client.lock("key").acquire()).unwrap();
@@ -3107,7 +3107,7 @@ fn a_semaphore_reports_an_outage_rather_than_its_deadline() {
 
 /// A rival holds all permits but the one with the empty name, which the client refuses permanently.
 #[test]
-fn a_waiter_keeps_to_ten_locks_and_does_not_repeat_a_refused_request() {
+fn a_waiter_uses_at_most_ten_locks_and_seldom_repeats_a_refused_request() {
     assert!(always(|seed| {
         let world = Hosts::new(1, seed);
         let [rival] = connected(&world);

@@ -183,7 +183,7 @@ fn every_node_is_told_of_within_the_time_given() {
 
 /// The status 75 would say that waiting is enough.
 #[test]
-fn a_node_that_can_not_be_armed_counts_more_than_one_in_quarantine() {
+fn arm_ends_with_69_if_one_node_fails_and_another_is_in_quarantine() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
     let down = format!("redis://127.0.0.1:{}", ports::free());

@@ -395,7 +395,7 @@ fn list_does_not_believe_a_young_node_that_a_lock_has_no_holder() {
     let _turn = turn::take();
     let start = |()| Server::start_aged(&Options::new(), Duration::from_hours(1));
     let [with_key, free] = [(); 2].map(start);
-    // this node answers last, so `list` must not count the answer of the young one
+    // the node with the key answers last, so `list` misses the key if it counts the young node and stops early
     let with_key = hold_key_far_away(&with_key, Duration::from_millis(20));
     let young = Server::start_young(&Options::new());
     let urls = [with_key.url(), young.url(), free.url()];
