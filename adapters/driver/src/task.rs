@@ -42,8 +42,8 @@ const TURNS: usize = 16;
 const SCRATCH: usize = 16 * 1024;
 
 /// The most events in one turn, unless the task must [catch up](CATCH_UP). The task wakes their waiters before it takes
-/// more events.
-const EVENTS: usize = 128;
+/// more events. That may cost a switch between threads, so small batches are slow: `quorlock-speed free` shows that on one node.
+const EVENTS: usize = 512;
 
 /// How long a busy task may put off renewals. After this time, it starts those that are due. It also takes all events in one turn,
 /// because the core returns its bytes only after its events.

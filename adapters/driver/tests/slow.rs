@@ -27,6 +27,9 @@ const BLOCKED: Duration = Duration::from_millis(100);
 /// Longer than a node may be silent, and shorter than a round.
 const STOPPED: Duration = Duration::from_millis(1_200);
 
+/// The client's task needs two turns for the results of this many callers; see `EVENTS` in `task.rs`.
+const MANY: usize = 600;
+
 /// A runtime with one node in memory. It wakes no task: the tests poll them.
 #[derive(Clone)]
 struct World(Arc<Mutex<State>>);
@@ -291,7 +294,7 @@ fn slow_turns_do_not_hide_a_dead_connection() {
 fn a_timer_that_was_handled_does_not_time_out_unread_replies() {
     let (world, client, _guard) = World::start(Duration::from_secs(10));
     let wait = |_| client.lock("held").acquire_within(BLOCKED).boxed();
-    let mut waiters: Vec<_> = (0..200).map(wait).collect();
+    let mut waiters: Vec<_> = (0..MANY).map(wait).collect();
     assert!(waiters.iter_mut().all(|it| poll(it).is_pending()));
     (0..199).for_each(|_| world.step(ROUND_TRIP / 2));
     let mut caller = tries(&client, 1).remove(0);
@@ -308,11 +311,12 @@ fn a_timer_that_was_handled_does_not_time_out_unread_replies() {
 fn with_late_renewal() -> (World, Client, Guard) {
     let (world, client, guard) = World::start(Duration::from_secs(3));
     world.step(15 * BLOCKED);
-    let mut callers = tries(&client, 200);
+    let mut callers = tries(&client, MANY);
     assert!(callers.iter_mut().all(|it| poll(it).is_pending()));
     world.step(ROUND_TRIP);
     // the task has too many results, and leaves the last ones for its next turn
     world.step(16 * BLOCKED);
+    assert_eq!(guard.extension().count, 0);
     (world, client, guard)
 }
 
