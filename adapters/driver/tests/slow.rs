@@ -307,6 +307,21 @@ fn a_timer_that_was_handled_does_not_time_out_unread_replies() {
     assert_eq!(client.nodes().remove(0).problem, None);
 }
 
+/// Renewals wake no caller, and after their replies nothing else wakes the client's task.
+#[test]
+fn the_task_does_not_sleep_while_events_are_left() {
+    let (world, client, _guard) = World::start(Duration::from_secs(10));
+    let guards = world.finish(tries(&client, MANY), ROUND_TRIP);
+    world.step(Duration::from_secs(4));
+    let is_renewed = |guard: &&Guard| guard.extension().count > 0;
+    let mut renewed = (0..10).map(|_| {
+        world.step(ROUND_TRIP);
+        guards.iter().flatten().filter(is_renewed).count()
+    });
+    // all replies arrive together, so one poll must pass all of them on
+    assert_eq!(renewed.find(|count| *count > 0), Some(MANY));
+}
+
 /// A guard whose validity has ended. The core has renewed its lease in time, but the task has not passed that on yet.
 fn with_late_renewal() -> (World, Client, Guard) {
     let (world, client, guard) = World::start(Duration::from_secs(3));
