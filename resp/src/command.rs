@@ -33,8 +33,7 @@ use crate::tape::Tag;
 #[derive(Debug)]
 pub struct CommandDecoder {
     scanner: Scanner,
-    /// The longest line of words, and the error for a longer one.
-    line: (usize, DecodeErrorKind),
+    limits: DecodeLimits,
     /// How many bytes of a line were searched for its end.
     searched: usize,
     /// How many arguments of an array are known to be bulk strings.
@@ -54,7 +53,7 @@ impl CommandDecoder {
         let depth = limits.depth.min(1);
         Self {
             scanner: Scanner::new(DecodeLimits { depth, ..limits }),
-            line: limits.longest_line(),
+            limits,
             searched: 0,
             checked: 0,
         }
@@ -95,13 +94,16 @@ impl CommandDecoder {
     }
 
     fn decode_line(&mut self, input: &mut BytesMut) -> Result<Option<CommandFrame>, DecodeError> {
-        let rest = input.get(self.searched..).unwrap_or_default();
+        let allowed = input.len().min(self.limits.frame);
+        let rest = input.get(self.searched..allowed).unwrap_or_default();
         let end = rest.iter().position(|byte| *byte == b'\n');
         let len = self.searched + end.unwrap_or(rest.len());
         let line = input.get(..len).unwrap_or_default();
-        let (limit, too_long) = self.line;
-        if line.strip_suffix(b"\r").unwrap_or(line).len() > limit {
-            return Err(DecodeError::new(too_long, 0));
+        if line.strip_suffix(b"\r").unwrap_or(line).len() > self.limits.line {
+            return Err(DecodeError::new(DecodeErrorKind::LineLimit, 0));
+        }
+        if end.is_none() && input.len() > allowed {
+            return Err(DecodeError::new(DecodeErrorKind::FrameLimit, 0));
         }
         if end.is_none() {
             self.searched = len;

@@ -153,6 +153,19 @@ fn limits() {
     rejects(limits, "PINGS", FrameLimit);
 }
 
+#[test]
+fn the_end_of_a_line_counts_towards_the_frame() {
+    let limits = DecodeLimits {
+        frame: 20,
+        ..DecodeLimits::DEFAULT
+    };
+    for end in ["\n", "\r\n"] {
+        let line = |len: usize| format!("{:1$}{end}", "PING", len - end.len());
+        assert_eq!(read(limits, line(20).as_bytes()).0, ["[PING]"]);
+        rejects(limits, &line(21), FrameLimit);
+    }
+}
+
 /// a proxy passes a line on as an array, which every server accepts
 #[test]
 fn a_line_becomes_an_array() {
