@@ -13,7 +13,6 @@ pub(super) enum Kind {
     /// The header of a string, an array or a map.
     Header(Tag),
     Integer,
-    /// Also a header with the length -1.
     Null,
 }
 
@@ -48,8 +47,8 @@ enum NextByte {
     Signed,
     /// A digit, or the end of the line.
     Digits,
-    /// Only CR: the first digit was 0, and leading zeros are not allowed.
-    Zero,
+    /// Only CR: no digit may follow the number 0, or the length -1.
+    NumberEnd,
     /// The `1` of `-1`.
     One,
     Cr,
@@ -92,15 +91,15 @@ impl ShortReader {
         self.place = match (self.place, byte) {
             (NextByte::Signed, b'0') if self.negative => return Err(self.malformed()),
             (NextByte::Digits | NextByte::Signed, b'0'..=b'9') => self.digit(byte)?,
-            (NextByte::Cr | NextByte::Digits | NextByte::Zero, b'\r') => NextByte::Lf,
+            (NextByte::Cr | NextByte::Digits | NextByte::NumberEnd, b'\r') => NextByte::Lf,
             (NextByte::Lf, b'\n') => return Ok(Some(self.content())),
             (NextByte::First, _) => self.first(byte)?,
             (NextByte::One, b'1') => {
-                self.kind = Kind::Null;
-                NextByte::Cr
+                self.negative = true;
+                NextByte::NumberEnd
             }
             (NextByte::Cr | NextByte::Lf, _) => return Err(DecodeErrorKind::Terminator),
-            (NextByte::Digits | NextByte::Zero | NextByte::Signed | NextByte::One, _) => {
+            (NextByte::Digits | NextByte::NumberEnd | NextByte::Signed | NextByte::One, _) => {
                 return Err(self.malformed());
             }
         };
@@ -133,7 +132,7 @@ impl ShortReader {
             .filter(|value| *value <= largest)
             .ok_or(self.malformed())?;
         Ok(if self.value == 0 {
-            NextByte::Zero
+            NextByte::NumberEnd
         } else {
             NextByte::Digits
         })
@@ -151,6 +150,7 @@ impl ShortReader {
     fn content(&self) -> LineValue {
         match self.kind {
             Kind::Boolean => LineValue::Boolean(self.value != 0),
+            Kind::Header(_) if self.negative => LineValue::Null,
             Kind::Header(tag) => LineValue::Count(tag, self.value),
             Kind::Integer if self.negative => {
                 LineValue::Integer(self.value.wrapping_neg().cast_signed())

@@ -120,7 +120,10 @@ fn negative_lengths_other_than_the_nulls() {
         for content in ["-2", "-0", "-9223372036854775808", "--1", "-"] {
             rejects(format!("{kind}{content}\r\n"), Length, 2);
         }
-        rejects(format!("{kind}-11\r\n"), Terminator, 3);
+        for content in ["-10", "-11", "-1x"] {
+            rejects(format!("{kind}{content}\r\n"), Length, 3);
+        }
+        rejects(format!("{kind}-1\rx"), Terminator, 4);
         waits(format!("{kind}-"));
         waits(format!("{kind}-1\r"));
     }
