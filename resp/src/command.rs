@@ -122,7 +122,6 @@ impl CommandDecoder {
 
 impl CommandFrame {
     /// The name of the command and its arguments. An empty line or array has none. Servers do not answer such a command.
-    #[must_use]
     pub fn arguments(&self) -> impl ExactSizeIterator<Item = &[u8]> + Clone {
         let items = self.frame.value().as_items();
         let items = items.unwrap_or(Items::new(0, &[], &[]));

@@ -261,7 +261,7 @@ impl Client {
     pub fn events(&self) -> Events {
         let mut shared = self.handle.state.lock();
         let nodes = ClientEvent::Nodes(NodeStatus::last(&shared.core, self.now()));
-        let first = Some(nodes).filter(|_| !shared.ended);
+        let first = (!shared.ended).then_some(nodes);
         shared.readers.add(first)
     }
 

@@ -293,6 +293,7 @@ mod tests {
     #[test]
     fn a_reader_drops_its_own_waker_even_while_the_client_uses_its_queue() {
         struct Task;
+        #[expect(clippy::manual_noop_waker, reason = "the test counts its references")]
         impl Wake for Task {
             fn wake(self: Arc<Self>) {}
         }

@@ -615,7 +615,7 @@ impl WaitingHost<'_> {
     fn refusal(self) -> Refusal {
         let refusal = self.job.request.refusal_of(self.keys, self.waited());
         Refusal {
-            problems: self.doubt.map(|it| it.reasons).unwrap_or_default(),
+            problems: self.doubt.map_or_default(|it| it.reasons),
             held_here: false,
             ..refusal
         }

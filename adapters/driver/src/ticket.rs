@@ -92,7 +92,7 @@ impl FromStr for Ticket {
             ends: number(ends)?,
         };
         let is_whole = !ticket.key.is_empty() && ticket.detached.owner != Owner::DONE;
-        Some(ticket).filter(|_| is_whole).ok_or(TicketError)
+        is_whole.then_some(ticket).ok_or(TicketError)
     }
 }
 

@@ -62,6 +62,10 @@ impl MultiGuard {
     ///
     /// # Errors
     /// A part that is lost, as soon as that is known; or else the first part that was not renewed. The others may have been renewed.
+    #[expect(
+        clippy::result_large_err,
+        reason = "a renewal costs far more than a copy"
+    )]
     pub async fn extend(&self, ttl: Duration) -> Result<Instant, Part<ExtendError>> {
         let extend = |guard| async move {
             let extended = Guard::extend(guard, ttl).await;
@@ -122,6 +126,7 @@ impl MultiGuard {
     }
 
     /// The parts, in the order of the request.
+    #[must_use]
     pub fn parts(&self) -> &[Guard] {
         &self.parts
     }

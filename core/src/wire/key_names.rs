@@ -107,7 +107,7 @@ mod tests {
         encode(&mut out);
         let text = out.splitn(2, |byte| *byte == b'\n').nth(1);
         let text = text.and_then(|text| text.strip_suffix(b"\r\n"));
-        text.map(<[u8]>::to_vec).unwrap_or_default()
+        text.map_or_default(<[u8]>::to_vec)
     }
 
     #[test]

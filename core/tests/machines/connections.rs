@@ -775,7 +775,7 @@ fn a_command_that_is_not_written_is_not_overdue() {
     wire.acquire();
     wire.to(at(6_001));
     assert_eq!(wire.client.problem(wire.now, node(0)), None);
-    assert!(!wire.sent().is_empty());
+    assert_ne!(wire.sent(), "");
     wire.to(at(6_900));
     assert_eq!(wire.client.problem(wire.now, node(0)), None);
     wire.to(at(7_500));
@@ -856,7 +856,7 @@ fn a_permission_that_was_missing_is_noticed_while_the_server_is_up() {
         wire.to(ready + millis(14_999));
         assert_eq!(wire.asked(), None);
         wire.to(ready + millis(15_000));
-        let replaced = Some(Output::Disconnect(conn)).filter(|_| !votes);
+        let replaced = (!votes).then_some(Output::Disconnect(conn));
         assert_eq!(wire.asked(), replaced);
     }
 }

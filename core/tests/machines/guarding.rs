@@ -886,7 +886,7 @@ fn a_stall_does_not_let_a_server_vote_twice() {
 #[test]
 fn a_server_has_no_second_vote_after_its_first_node_has_found_another_server() {
     let mut world = guarded(3, RestartCheck::Uptime);
-    for server in [b'a', b'b', b'c'] {
+    for server in *b"abc" {
         world.down(0);
         assert_eq!(connect_to(&mut world, 0, server), None);
     }
@@ -1025,7 +1025,7 @@ fn a_replaced_server_is_noticed_after_a_connection_without_info() {
 fn a_suspected_clock_is_still_cleared_after_a_failover() {
     let mut world = guarded(3, RestartCheck::Uptime);
     connect_ahead(&mut world, 0, 0, 9_999);
-    for server in [b'a', b'b'] {
+    for server in *b"ab" {
         world.down(1);
         let info = ServerInfo {
             clock: Some(clock(&world, HOUR_US)),

@@ -1434,7 +1434,7 @@ fn the_id_of_an_ended_lock_does_not_stop_the_renewal_of_a_new_one() {
     let before = world.set.clone();
     cancel(&mut world);
     assert_eq!(open.len(), 1_024, "the other locks wait for their renewals");
-    assert!(world.set == before);
+    assert_eq!(world.set, before);
 }
 
 #[test]

@@ -21,7 +21,7 @@ fn read_all(decoder: &mut Decoder, mut input: &[u8]) -> usize {
         }
         input = &input[reply.len()..];
     }
-    assert!(input.is_empty());
+    assert_eq!(input, []);
     values
 }
 
@@ -69,7 +69,7 @@ fn allocations_of_frames(stream: &str) -> u64 {
         }
     });
     assert!(input.is_empty());
-    assert!(!frames.is_empty());
+    assert_ne!(frames.len(), 0);
     cost.count_total
 }
 

@@ -145,7 +145,7 @@ fn other_bytes_than_before_do_no_harm() {
             assert!(decoder.decode(&first.as_bytes()[..cut]).unwrap().is_none());
             let mut input = BytesMut::from(&second[..end]);
             while let Ok(Some(frame)) = decoder.decode_frame(&mut input) {
-                assert!(!frame.bytes().is_empty());
+                assert_ne!(frame.bytes(), []);
             }
         }
     }

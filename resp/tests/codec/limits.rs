@@ -155,7 +155,7 @@ fn frames() {
         accepts_within(limits(stream.len() + 1), stream);
         accepts_within(limits(stream.len()), stream);
         let (frames, end) = verdict_within(limits(stream.len() - 1), stream.as_bytes());
-        assert!(frames.is_empty());
+        assert_eq!(frames, Vec::<String>::new());
         assert!(matches!(end, End::Error(FrameLimit, _)), "{stream} {end:?}");
     }
     rejects_within(limits(12), "*2\r\n:1\r\n$1\r\n", FrameLimit, 8);

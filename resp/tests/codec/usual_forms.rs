@@ -40,7 +40,7 @@ fn texts(alphabet: &[u8], len: usize) -> impl Iterator<Item = Vec<u8>> {
 /// Bytes near the valid ones: around the digits, the signs and the line ends.
 #[test]
 fn short_values_of_any_bytes() {
-    for kind in [b':', b',', b'$', b'#', b'_', b'+', b'-'] {
+    for kind in *b":,$#_+-" {
         for len in 0..=3 {
             for body in texts(b"/019:-.tf\r\n", len) {
                 for end in [b"\r\n".as_slice(), b"\r", b"\n", b"\r\r\n", b""] {
@@ -88,7 +88,7 @@ fn texts_of_any_length() {
         }
         for cut in [0, len / 2, len.saturating_sub(1)] {
             let mut text = text.clone().into_bytes();
-            for end in [b'\r', b'\n'] {
+            for end in *b"\r\n" {
                 if let Some(byte) = text.get_mut(cut) {
                     *byte = end;
                 }

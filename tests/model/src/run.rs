@@ -105,7 +105,7 @@ fn outcome(
         .iter()
         .find(|claim| discoveries.contains_key(claim.name()));
     let path = violated.and_then(|claim| discoveries.remove(claim.name()));
-    let steps = path.map(stateright::Path::into_vec).unwrap_or_default();
+    let steps = path.map_or_default(stateright::Path::into_vec);
     let behind = steps.iter().skip(1).map(|(world, _)| world.clone());
     let actions = steps.iter().filter_map(|(_, action)| *action);
     Outcome {

@@ -536,7 +536,7 @@ fn two_replicas_lose_no_request_and_leave_no_key() {
         assert!(replica.wait().unwrap().success());
     }
     for server in &servers {
-        assert!(keys(server).is_empty());
+        assert_eq!(keys(server), Vec::<String>::new());
     }
     assert!(matches!(alias, Some((400, _))), "{alias:?}");
 }

@@ -233,7 +233,7 @@ fn the_destructor_of_a_thread_local_value_may_release_while_spans_are_on() {
         HELD.set(Some(Held(block_on(request.acquire()).ok())));
     };
     thread::spawn(hold).join().unwrap();
-    assert!(keys(&fleet[0]).is_empty());
+    assert_eq!(keys(&fleet[0]), Vec::<String>::new());
 }
 
 /// The connection to the primary lasts, so no call fails. But the client would go on using that primary after a failover.

@@ -361,7 +361,7 @@ fn unlock_deletes_a_key_that_is_left_on_one_node() {
     let fleet = Fleet::start(3);
     assert!(put_key(&fleet[0]));
     block_on(client(&fleet).unlock("job")).unwrap();
-    assert!(keys(&fleet[0]).is_empty());
+    assert_eq!(keys(&fleet[0]), Vec::<String>::new());
 }
 
 /// A distant client may have its key on one node for seconds before it gets a quorum. If `unlock` deleted that key, the client
@@ -374,13 +374,13 @@ fn unlock_keeps_a_lease_that_blocks_no_client() {
     Connection::to(&fleet[0]).call(&["PEXPIRE", "job", "9000"]);
     let status = block_on(client(&fleet).unlock("job")).unwrap();
     assert_eq!(status.holder, Holder::Free);
-    assert!(!keys(&fleet[0]).is_empty());
+    assert_ne!(keys(&fleet[0]), Vec::<String>::new());
 
     // new servers are in quarantine, so now the lock is not free for a client
     let builder = quorlock_tokio::builder().nodes(fleet.urls()).unwrap();
     let operator = builder.max_ttl(Ttl::MAX).build().unwrap();
     block_on(operator.unlock("job")).unwrap();
-    assert!(keys(&fleet[0]).is_empty());
+    assert_eq!(keys(&fleet[0]), Vec::<String>::new());
 }
 
 /// The key on the last node may be the first vote of a client whose other commands arrive after the marks are deleted.
@@ -396,7 +396,7 @@ fn unlock_of_a_mark_keeps_a_lease_that_blocks_no_client() {
     assert!(matches!(found.holder, Holder::Done(_)), "{found:?}");
     let status = block_on(operator.unlock_owners("job", &found)).unwrap();
     assert_eq!(status.holder, Holder::Free);
-    assert!(!keys(&fleet[2]).is_empty());
+    assert_ne!(keys(&fleet[2]), Vec::<String>::new());
 }
 
 /// The operator can't reach the last node. The test repairs the first one, as the holder does after a renewal.
@@ -413,7 +413,7 @@ fn unlock_deletes_a_key_that_the_holder_has_put_back() {
         scope.spawn(|| block_on(operator.unlock("job")).unwrap());
         wait_until("the key is put back", || put_key(&fleet[0]));
     });
-    assert!(keys(&fleet[0]).is_empty());
+    assert_eq!(keys(&fleet[0]), Vec::<String>::new());
 }
 
 #[test]

@@ -245,7 +245,7 @@ fn a_tie_of_two_ends_as_contended<A: Adapter>() {
         client.close(Duration::from_secs(1)).await;
     });
     for server in fleet.iter() {
-        assert!(keys(server).is_empty());
+        assert_eq!(keys(server), Vec::<String>::new());
     }
 }
 

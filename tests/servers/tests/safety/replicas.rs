@@ -152,7 +152,7 @@ fn a_lock_on_too_few_replicas_is_released(plain: &Options) {
         let report = client.close(PATIENCE).await;
         assert!(report.unconfirmed.is_empty());
     });
-    assert!(keys(&pair.primary).is_empty());
+    assert_eq!(keys(&pair.primary), Vec::<String>::new());
     // the key was on the replica, otherwise the test would prove nothing
     let granted = pair.primary.info("commandstats", "cmdstat_wait");
     assert!(granted.starts_with("calls="), "{granted}");
