@@ -575,8 +575,8 @@ impl Hash for Client {
 fn owned(key: impl AsRef<[u8]>) -> Bytes {
     let key = key.as_ref();
     match key.len() {
-        ..=24 => Bytes::from_owner(SmallVec::<[u8; 24]>::from_slice(key)),
-        _ => Bytes::from_owner(SmallVec::<[u8; 72]>::from_slice(key)),
+        ..=24 => Bytes::from_owner(SmallVec::<u8, 24>::from(key)),
+        _ => Bytes::from_owner(SmallVec::<u8, 72>::from(key)),
     }
 }
 

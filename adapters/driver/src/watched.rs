@@ -24,7 +24,7 @@ pub(crate) fn try_locked<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
 }
 
 /// Tasks to wake. Usually one or two.
-pub(crate) type Wakers = SmallVec<[Waker; 2]>;
+pub(crate) type Wakers = SmallVec<Waker, 2>;
 
 /// Wakes tasks. The caller must not hold a mutex.
 pub(crate) fn wake(wakers: &mut Wakers) {
@@ -53,7 +53,7 @@ struct Contents<S> {
 struct Waiting {
     /// One entry for each waiting future. So a future that is polled by several tasks, or dropped, leaves nothing behind.
     /// The entries are sorted by their numbers, because thousands of futures may wait for the end of one client.
-    wakers: SmallVec<[(u64, Waker); 1]>,
+    wakers: SmallVec<(u64, Waker), 1>,
     next: u64,
 }
 

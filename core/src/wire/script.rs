@@ -86,7 +86,7 @@ mod tests {
     #[test]
     fn digests_are_those_of_the_texts() {
         for script in ALL {
-            let digest = Sha1::digest(script.text.as_bytes());
+            let digest = bytes::Bytes::from_owner(Sha1::digest(script.text));
             let hex = alloc::format!("{digest:x}");
             assert_eq!(hex, script.sha, "{}", script.text);
         }

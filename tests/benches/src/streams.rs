@@ -226,7 +226,7 @@ mod tests {
             (Stream::HeldOut2, "2004aa3d009b8fa28e53ae6bbcb3cbba997837ef"),
             (Stream::HeldOut3, "bb111e35ca6ebc84419127eebb68ce61fd9a0b80"),
         ] {
-            let found = Sha1::digest(stream.sample(0).bytes);
+            let found = bytes::Bytes::from_owner(Sha1::digest(stream.sample(0).bytes));
             assert_eq!(format!("{found:x}"), digest, "{}", stream.name());
         }
     }

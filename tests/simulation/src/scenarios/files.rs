@@ -54,7 +54,7 @@ pub fn files() -> Vec<(String, String)> {
     let mut digests = String::new();
     let mut files = Vec::new();
     for (name, svg) in pictures() {
-        let digest = Sha1::digest(&svg);
+        let digest = bytes::Bytes::from_owner(Sha1::digest(&svg));
         writeln!(digests, "{digest:x} {name}").expect("a String takes what it is given");
         if KEPT.contains(&name.as_str()) {
             files.push((name, svg));
