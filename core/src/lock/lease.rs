@@ -336,7 +336,12 @@ impl Lease {
             // `SET` may have been sent all the same
             RoundAnswer::RaiseCounter(Err(CommandError::NotSent(_))) => return,
             RoundAnswer::Set(Ok(false)) => Ok(AcquireReply::HeldByOther(None)),
-            // another owner has the lock there, as the answer to `SET` has shown
+            // its `ZADD` may still succeed, and would look like a grant; the next renewal repairs the node
+            RoundAnswer::Set(Err(CommandError::Refused(error))) if !error.is_unknown() => {
+                self.upkeep.missing.insert(node);
+                return;
+            }
+            // the node has not set our key, as the answer to `SET` has shown
             RoundAnswer::RaiseCounter(_) if self.upkeep.missing.contains(node) => return,
             RoundAnswer::RaiseCounter(answer) | RoundAnswer::Set(answer) => {
                 answer.map(|_| AcquireReply::Granted)

@@ -349,7 +349,7 @@ impl Locks {
         self.try_close();
     }
 
-    /// Whether [`Event::Closed`] was queued. From then on, nothing is sent.
+    /// Whether [`Event::Closed`] was queued. From then on, no new command is queued.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.closing == Closing::Done

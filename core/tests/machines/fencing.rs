@@ -1,10 +1,10 @@
 //! Tests fencing tokens: a client proposes a token above all known ones, and tries again if a node has a higher one.
 
 use quorlock_core::commands::{ClockSample, NodeState, Operation, ServerInfo};
-use quorlock_core::event::{AcquireFailure, Verdict};
+use quorlock_core::event::{AcquireFailure, Closed, Verdict};
 use quorlock_core::{
-    AcquireRequest, Config, Detached, Event, Fairness, Fencing, FencingToken, NodeId, Owner,
-    Problem, Quorum, Replication, RestartCheck, Ttl, Wait,
+    AcquireRequest, Config, Detached, Event, Fairness, Fencing, FencingToken, Instant, NodeId,
+    Owner, Problem, Quorum, Replication, RestartCheck, Ttl, Wait,
 };
 
 use crate::support::told::{asks_by, free};
@@ -1065,6 +1065,27 @@ fn a_late_answer_to_set_decides_whether_a_node_has_our_key() {
         // the node may have set the key only just before its answer
         assert_eq!(until >= at(10_500), has_key, "{until:?}");
     }
+}
+
+/// The user of the slowest node may raise the counters, but has no permission for this key.
+#[test]
+fn closing_does_not_name_a_node_that_has_refused_set_late() {
+    let refusal = || failed("NOPERM No permissions to access a key");
+    let mut world = world_of(&[0, 0, 0], true);
+    let [_, set, count] = plain_round(&mut world);
+    world.answer(0, &count, Said::Done);
+    world.answer(1, &count, Said::Done);
+    let lock = acquired(world.event()).lock;
+    world.answer(2, &set, refusal());
+    world.answer(2, &count, Said::Done);
+    world.set.cancel(world.now, lock);
+    let release = world.command(Operation::Release);
+    world.answer(0, &release, Said::Done);
+    world.answer(1, &release, Said::Done);
+    world.answer(2, &release, refusal());
+    world.set.close(world.now, Instant::NEVER);
+    let unconfirmed = nodes(&[]);
+    assert_eq!(world.event(), Event::Closed(Closed { unconfirmed }));
 }
 
 /// Unlike a script that follows `SET`, a script alone has taken nothing if it refuses our token.
