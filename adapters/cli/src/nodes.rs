@@ -14,6 +14,7 @@ use bytes::Bytes;
 use quorlock_embedded::{Server, ServerConfig};
 use quorlock_groups::PlacementError;
 use quorlock_tokio::{Address, Credentials, Keys, NodeUrl, Target, Tls, TlsError};
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
 
 use crate::args::{NODES, NodeArgs, SHARDS, is_inner};
 use crate::exit::Failed;
@@ -282,6 +283,15 @@ fn parse_shards(given: &[String]) -> Result<Vec<NodeGroup>, Failed> {
     }
 }
 
+/// Whether a name has a separator, a quote, a backslash, or a character that does not show.
+fn has_stray_character(name: &str) -> bool {
+    name.char_indices().any(|(at, it)| {
+        // Rust escapes combining marks too, but many scripts need them after a letter
+        let is_mark = at > 0 && it.general_category_group() == GeneralCategoryGroup::Mark;
+        matches!(it, ',' | ';' | '#') || (it.escape_debug().len() > 1 && !is_mark)
+    })
+}
+
 impl FromStr for NodeGroup {
     type Err = &'static str;
 
@@ -296,7 +306,7 @@ impl FromStr for NodeGroup {
         }
         // the name decides which keys the shard gets, so a stray character would move keys
         let name = name.trim();
-        if name.contains([',', ';', '#']) || name.escape_debug().ne(name.chars()) {
+        if has_stray_character(name) {
             return Err(
                 "the name of a shard has an invisible character, a quote or one of , ; # \\: remove it",
             );
