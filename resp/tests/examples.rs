@@ -3,10 +3,9 @@
 
 use core::net::SocketAddr;
 use core::time::Duration;
-use std::env;
 use std::io::{BufRead, BufReader, Lines, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::thread;
 
@@ -26,9 +25,8 @@ fn example(name: &str) -> PathBuf {
         ])
         .status();
     assert!(built.unwrap().success(), "{name}");
-    let test = env::current_exe().unwrap();
-    let target = test.parent().unwrap().parent().unwrap();
-    target.join("examples").join(name)
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
+    target.join("debug/examples").join(name)
 }
 
 /// A process that is killed at the end of the test.

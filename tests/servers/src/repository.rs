@@ -55,7 +55,7 @@ pub fn example(name: &str) -> PathBuf {
         ])
         .status();
     assert!(built.expect("cargo").success(), "{name}");
-    profile().join("examples").join(name)
+    target().join("debug/examples").join(name)
 }
 
 /// Calls `build` with a path to write to, unless `product` is newer than all its `sources`. Nextest runs each test in a process of its
@@ -75,17 +75,6 @@ pub fn build_if_old(product: &Path, sources: &[&Path], build: impl FnOnce(&Path)
     let unfinished = scratch.path().join("product");
     build(&unfinished);
     fs::rename(unfinished, product).expect("a product");
-}
-
-/// The directory where cargo puts test programs.
-///
-/// # Panics
-/// If cargo did not build this program.
-#[must_use]
-pub fn profile() -> PathBuf {
-    let test = env::current_exe().expect("this program");
-    let target = test.parent().and_then(Path::parent);
-    target.expect("a directory of cargo").to_owned()
 }
 
 /// The directories with tests.

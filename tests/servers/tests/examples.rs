@@ -22,7 +22,7 @@ use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::ports;
 use quorlock_tests::proxy::{Link, Proxy};
-use quorlock_tests::repository::{build_if_old, example, outside_of_cargo, profile};
+use quorlock_tests::repository::{build_if_old, example, outside_of_cargo, target};
 use quorlock_tests::servers::{Options, Server};
 use quorlock_tests::turn;
 use rustix::process::{Pid, Signal, kill_process};
@@ -54,7 +54,7 @@ fn c_library() -> &'static Path {
             .args(["build", "-q", "-p", "quorlock-c"])
             .status();
         assert!(built.unwrap().success());
-        profile().join("libquorlock_c.a")
+        target().join("debug/libquorlock_c.a")
     })
 }
 
