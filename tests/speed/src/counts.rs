@@ -118,7 +118,8 @@ fn instructions(nodes: usize, tasks: usize, pairs: usize) -> f64 {
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])
         .args([
-            "--toggle-collect=*in_memory::answer*",
+            // no wildcards: the names of generic functions contain those of their closures, and would toggle it back
+            "--toggle-collect=quorlock_speed::in_memory::answer",
             "--collect-atstart=yes",
         ])
         .arg(env::current_exe().expect("this program"))

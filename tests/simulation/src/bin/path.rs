@@ -27,7 +27,7 @@ use quorlock_embedded::{MemoryConnection, MemoryNode, ServerTime};
 use quorlock_simulation::client_id;
 
 /// The function whose callees are counted.
-const COUNTED: &str = "one_lock";
+const COUNTED: &str = "path::one_lock";
 
 fn main() {
     let arguments: Vec<String> = env::args().skip(1).collect();
@@ -111,7 +111,7 @@ fn report(list: bool) {
     let written = directory.path().join("calls");
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--compress-strings=no"])
-        .arg(format!("--toggle-collect=*{COUNTED}*"))
+        .arg(format!("--toggle-collect={COUNTED}"))
         .arg(format!("--callgrind-out-file={}", written.display()))
         .arg(env::current_exe().expect("this program"))
         .arg("run")
@@ -123,6 +123,11 @@ fn report(list: bool) {
     assert!(
         !files.is_empty(),
         "no function has a file: build this program with `debug = \"line-tables-only\"`"
+    );
+    let mut names = files.values().flatten();
+    assert!(
+        names.any(|name| name == "quorlock_core::client::CoreClient::acquire"),
+        "the methods are missing: adapt `plain_name` to the names that this compiler writes"
     );
     let functions: usize = files.values().map(BTreeSet::len).sum();
     if list {
@@ -146,14 +151,27 @@ fn functions_of_core(written: &str) -> BTreeMap<String, BTreeSet<String>> {
             file = name;
         } else if let (Some(name), Some((_, path))) =
             (line.strip_prefix("fn="), file.split_once("core/src/"))
+            && let name = plain_name(name)
             && name.starts_with("quorlock_core::")
+            && !name.contains(" as ")
         {
-            let name = name.split("::{{closure}}").next().unwrap_or(name);
-            // callgrind adds `'2` to a function that is called inside itself
-            let name = name.trim_end_matches("'2");
-            let functions = files.entry(path.to_owned()).or_default();
-            functions.insert(name.to_owned());
+            files.entry(path.to_owned()).or_default().insert(name);
         }
     }
     files
+}
+
+/// Removes generic arguments and closures from a name: `<a::B<C>>::d::<E>::{closure#0}` becomes `a::B::d`.
+fn plain_name(name: &str) -> String {
+    let mut depth = 0_u32;
+    let mut plain = name.trim_prefix('<').replace("->", "");
+    plain.retain(|it| {
+        depth += u32::from(it == '<');
+        let is_kept = depth == 0 && it != '>';
+        depth = depth.saturating_sub(u32::from(it == '>'));
+        is_kept
+    });
+    let function = plain.split('{').next().unwrap_or_default();
+    // callgrind adds `'2` to a function that is called inside itself
+    function.trim_suffix("'2").trim_end_matches(':').to_owned()
 }
