@@ -24,7 +24,7 @@ pub(super) struct Level {
     /// The index of its entry. If everything is complete, an index that no tape has.
     open: usize,
     /// How many children are missing. Outside of all arrays and maps, this is 1: the value of the frame itself.
-    left: u32,
+    pub(super) left: u32,
     /// How many arrays and maps are incomplete.
     pub(super) depth: usize,
 }

@@ -92,17 +92,17 @@ impl Scanner {
                         if level.depth >= self.limits.depth || elements > self.limits.elements {
                             break false;
                         }
-                        if children > 0 {
-                            *place = level.open(len, tag, children);
-                            len += 1;
-                            self.nest.elements = elements;
-                            at += behind;
-                            continue;
-                        }
-                        Some(Usual {
-                            entry: TapeEntry::scalar(tag, 0),
-                            len: behind,
-                        })
+                        self.nest.elements = elements;
+                        let entry = if children > 0 {
+                            let entry = level.open(len, tag, children);
+                            // `fill` counts the header as a child. A `continue` would be simpler, but LLVM turns it into
+                            // an inner loop, whose setup costs each value about 15 instructions.
+                            level.left += 1;
+                            entry
+                        } else {
+                            TapeEntry::scalar(tag, 0)
+                        };
+                        Some(Usual { entry, len: behind })
                     }
                 }
             };
