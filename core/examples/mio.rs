@@ -14,7 +14,6 @@
 
 mod counter;
 
-use core::convert::Infallible;
 use std::collections::HashMap;
 use std::io::{self, Read, Write};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -57,7 +56,7 @@ fn drive(
     nodes: &[String],
     orders: &Receiver<Order>,
     news: &Sender<Event>,
-) -> Result<Infallible, Failure> {
+) -> Result<!, Failure> {
     let mut sockets: HashMap<Conn, TcpStream> = HashMap::new();
     let (mut ready, mut bytes) = (Events::with_capacity(64), [0; 4096]);
     loop {

@@ -11,7 +11,6 @@
 
 mod counter;
 
-use core::convert::Infallible;
 use core::time::Duration;
 use std::collections::HashMap;
 use std::io::{self, Read, Write};
@@ -52,7 +51,7 @@ impl Drop for Writer {
 }
 
 /// Connects, then reads to the end.
-fn read(conn: Conn, address: &str, news: &Sender<News>) -> Result<Infallible, io::Error> {
+fn read(conn: Conn, address: &str, news: &Sender<News>) -> Result<!, io::Error> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
     // an error means that the loop has ended
@@ -93,7 +92,7 @@ fn drive(
     nodes: &[String],
     (news, inbox): (&Sender<News>, &Receiver<News>),
     told: &Sender<Event>,
-) -> Result<Infallible, Failure> {
+) -> Result<!, Failure> {
     // `None` while its thread connects
     let mut streams: HashMap<Conn, Option<Writer>> = HashMap::new();
     loop {

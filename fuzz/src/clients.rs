@@ -1,7 +1,6 @@
 //! Two clients with locks on the same three servers. The fuzzer plays the applications and the network.
 
 use core::array;
-use core::convert::Infallible;
 use core::time::Duration;
 use std::collections::HashMap;
 
@@ -651,7 +650,7 @@ impl Client {
             };
             let taken = bytes.len().min(room.saturating_sub(open.requests.len()));
             open.requests.extend_from_slice(&bytes[..taken]);
-            Ok::<_, Infallible>(taken)
+            Ok::<_, !>(taken)
         });
     }
 

@@ -1,6 +1,5 @@
 //! Any bytes of a server or a sentinel for one connection.
 
-use core::convert::Infallible;
 use core::time::Duration;
 use std::collections::VecDeque;
 
@@ -106,7 +105,7 @@ impl Run {
         let room = self.now.as_nanos() as usize / 1_000_000 % 7;
         let Ok(()) = self.session.write(self.now, |bytes| {
             assert!(!bytes.is_empty());
-            Ok::<_, Infallible>(bytes.len().min(room))
+            Ok::<_, !>(bytes.len().min(room))
         });
         assert!(room > 0 || !self.session.wants_to_write());
     }

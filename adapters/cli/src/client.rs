@@ -1,6 +1,5 @@
 //! How the command talks to the nodes: by a client for each group, or by a connection for single commands.
 
-use core::convert::Infallible;
 use core::future::poll_fn;
 use core::mem::discriminant;
 use core::time::Duration;
@@ -357,7 +356,7 @@ impl AdminConnection {
         let mut output = BytesMut::new();
         let Ok(()) = self.session.write(self.now(), |bytes| {
             output.extend_from_slice(bytes);
-            Ok::<_, Infallible>(bytes.len())
+            Ok::<_, !>(bytes.len())
         });
         while !output.is_empty() {
             let writing = poll_fn(|cx| self.stream.poll_write(cx, &output)).map(Ok);

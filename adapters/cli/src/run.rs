@@ -1,6 +1,5 @@
 //! `quorlock run`: acquires the lock, runs the command, releases the lock.
 
-use core::convert::Infallible;
 use core::future::{pending, poll_fn};
 use core::pin::pin;
 use core::time::Duration;
@@ -362,7 +361,7 @@ async fn acquire(
 
 /// Warns if an outer `quorlock run` holds one of `keys`, according to the environment. It warns only after 100 ms without the
 /// lock, because the variables may be old: a background service keeps them after the outer lock has ended.
-async fn warn_of_own_lock(keys: &Keys, permits: Option<u32>, report: &Report) -> Infallible {
+async fn warn_of_own_lock(keys: &Keys, permits: Option<u32>, report: &Report) -> ! {
     let keys: Vec<Bytes> = match permits {
         None => keys.iter().cloned().collect(),
         Some(1) => permit_keys(keys.first(), 1).map(Bytes::from).collect(),

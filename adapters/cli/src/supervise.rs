@@ -1,7 +1,6 @@
 //! Runs the command while the lock is held. Sends each new deadline to the [`keeper`](crate::keeper), and passes signals on.
 
 use core::cell::Cell;
-use core::convert::Infallible;
 use core::pin::pin;
 use core::task::{Context, Poll};
 use core::time::Duration;
@@ -276,7 +275,7 @@ async fn kill_if_late(
     rule: DeadlineRule,
     kill: impl Fn(),
     has_killed: &Cell<bool>,
-) -> Infallible {
+) -> ! {
     let mut lost_at = None;
     loop {
         let now = Moment::now();

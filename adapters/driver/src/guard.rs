@@ -1,6 +1,5 @@
 //! A held lock: its guard, its renewals, its loss and its release.
 
-use core::convert::Infallible;
 use core::fmt;
 use core::future::{Future, poll_fn};
 use core::pin::{Pin, pin};
@@ -442,10 +441,7 @@ impl Future for LostFuture {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Lost> {
         let this = &mut *self;
         // this is never ready, but registers the waker before the state is read
-        let Poll::Pending = this
-            .state
-            .progress
-            .poll(cx, &mut this.waker, |_| None::<Infallible>);
+        let Poll::Pending = this.state.progress.poll(cx, &mut this.waker, |_| None::<!>);
         loop {
             let now = this.client.now();
             let (cause, until, notice) = this.state.read(|progress| {

@@ -5,7 +5,6 @@
 //! polled under it, so they must not block. The order of the mutexes is: connections, core, and then one of the
 //! [mailboxes](crate::mailbox), the state of a lock, or a queue of [events](crate::events).
 
-use core::convert::Infallible;
 use core::task::Context;
 use core::time::Duration;
 use core::{fmt, mem};
@@ -381,7 +380,7 @@ impl ClientState {
         for connection in connections.iter_mut() {
             if let Some(conn) = connection.conn {
                 has_taken_all &= connection.takes_output() || connection.is_sent();
-                let sink = |bytes: &[u8]| Ok::<_, Infallible>(connection.take_output(conn, bytes));
+                let sink = |bytes: &[u8]| Ok::<_, !>(connection.take_output(conn, bytes));
                 let Ok(()) = shared.core.write(conn, sink);
             }
         }

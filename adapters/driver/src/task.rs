@@ -10,7 +10,6 @@
 //! The task reads even if a node does not accept its writes: otherwise, two sides that only write would block each other. It
 //! reads everything that has arrived before it lets a command time out. Renewals do not wait for that.
 
-use core::convert::Infallible;
 use core::future::Future;
 use core::mem;
 use core::pin::Pin;
@@ -239,7 +238,7 @@ impl Driver {
                     let Ok(()) = shared.core.write(conn, |bytes| {
                         let connection = connection.as_mut();
                         let taken = connection.map_or(0, |it| it.take_output(conn, bytes));
-                        Ok::<_, Infallible>(taken)
+                        Ok::<_, !>(taken)
                     });
                 }
             }

@@ -1,7 +1,5 @@
 //! Tests a client through its bytes: the order of replies, polls, and mistakes of the program around it.
 
-use core::convert::Infallible;
-
 use quorlock_core::commands::{Locks, Operation};
 use quorlock_core::event::{LeaseLostCause, Verdict};
 use quorlock_core::server::{counter, script};
@@ -831,7 +829,7 @@ fn the_rest_of_a_partial_write_stays_in_the_client() {
             let taken = bytes.len().min(room);
             out.extend_from_slice(&bytes[..taken]);
             room -= taken;
-            Ok::<_, Infallible>(taken)
+            Ok::<_, !>(taken)
         });
         if matches!(wire.client.poll(), Output::Sleep(_)) {
             // the socket is full at first
@@ -848,7 +846,7 @@ fn the_rest_of_a_partial_write_stays_in_the_client() {
 fn a_new_connection_writes_although_the_last_socket_was_full() {
     let mut wire = Wire::ready(config(1));
     wire.acquire();
-    let Ok(()) = wire.client.write(wire.conn, |_| Ok::<_, Infallible>(0));
+    let Ok(()) = wire.client.write(wire.conn, |_| Ok::<_, !>(0));
     wire.break_off("reset");
     wire.to(at(100));
     wire.connect();

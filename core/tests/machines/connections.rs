@@ -1,6 +1,5 @@
 //! Tests one connection: its handshake, how a client notices that it is dead, and how it connects again.
 
-use core::convert::Infallible;
 use core::time::Duration;
 
 use bytes::BytesMut;
@@ -306,7 +305,7 @@ fn sent(session: &mut Session<u8>, now: Instant) -> Vec<String> {
     let mut out = BytesMut::new();
     let Ok(()) = session.write(now, |bytes| {
         out.extend_from_slice(bytes);
-        Ok::<_, Infallible>(bytes.len())
+        Ok::<_, !>(bytes.len())
     });
     let commands = commands(&out).into_iter();
     commands.map(|mut words| words.remove(0)).collect()

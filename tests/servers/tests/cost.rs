@@ -10,7 +10,6 @@
     reason = "a test that can't go on fails with the words at hand"
 )]
 
-use core::convert::Infallible;
 use core::time::Duration;
 use std::io::Write as _;
 
@@ -286,7 +285,7 @@ fn answer(client: &mut CoreClient, now: Instant, conn: Conn, bytes: &[u8]) {
     let Ok(()) = client.write(conn, |bytes| {
         written += bytes.len();
         has_padding |= bytes.windows(10).any(|it| it == b"plain list");
-        Ok::<_, Infallible>(bytes.len())
+        Ok::<_, !>(bytes.len())
     });
     assert!(written > 0);
     client.handle_input(now, conn, bytes);

@@ -1,8 +1,6 @@
 //! A program uses `commands::Locks` with its own Redis client, as the documentation of `Locks` describes it.
 #![allow(clippy::panic, clippy::unwrap_used, missing_docs, reason = "tests")]
 
-use core::convert::Infallible;
-
 use bytes::BytesMut;
 use quorlock_core::commands::{
     ClockSample, Command, Locks, NextStep, NodeState, Operation, TimedAnswer,
@@ -115,7 +113,7 @@ impl Link {
     fn exchange(&mut self, locks: &mut Locks) {
         let Ok(()) = self.session.write(NOW, |bytes| {
             self.socket.send(bytes);
-            Ok::<_, Infallible>(bytes.len())
+            Ok::<_, !>(bytes.len())
         });
         let (node, mut is_ready) = (self.node, false);
         let pass_on = |received: Received<'_, Command>| match received {

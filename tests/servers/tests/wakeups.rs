@@ -11,7 +11,6 @@
 )]
 
 use core::cmp::Reverse;
-use core::convert::Infallible;
 use core::time::Duration;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::env;
@@ -297,7 +296,7 @@ impl World {
         let mut out = BytesMut::new();
         let Ok(()) = self.clients[client].write(conn, |bytes| {
             out.extend_from_slice(bytes);
-            Ok::<_, Infallible>(bytes.len())
+            Ok::<_, !>(bytes.len())
         });
         let (node, delay) = (conn.node().index(), self.delay());
         let link = &mut self.links[client][node];

@@ -1,6 +1,5 @@
 //! Connections between clients and nodes: delays, faults, and the bytes in flight.
 
-use core::convert::Infallible;
 use core::mem;
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -118,7 +117,7 @@ impl World<'_> {
                 socket.is_full = true;
                 self.tally.full_sockets += 1;
             }
-            Ok::<_, Infallible>(taken)
+            Ok::<_, !>(taken)
         });
         output
     }

@@ -7,7 +7,6 @@
     reason = "tests"
 )]
 
-use core::convert::Infallible;
 use core::error::Error;
 use core::net::SocketAddr;
 use core::pin::pin;
@@ -92,7 +91,7 @@ fn is_done_once(seed: u64, marked: bool, troubled: &'static [usize]) -> bool {
                 let job = if marked { job.every(INTERVAL) } else { job };
                 let work = async {
                     world.sleep(world.random(INTERVAL / 5)).await;
-                    Ok::<_, Infallible>(())
+                    Ok::<_, !>(())
                 };
                 if matches!(job.run(work).await, Ok(JobRun::Done(()))) {
                     runs.lock().unwrap()[tick as usize] += 1;
@@ -1446,7 +1445,7 @@ fn a_job_is_done_although_the_connection_breaks_right_after_its_mark() {
                     hosts.cut(0);
                 };
                 world.spawn(outage).detach();
-                Ok::<_, Infallible>(())
+                Ok::<_, !>(())
             };
             let run = client.job("job").every(INTERVAL).run(work).await.unwrap();
             assert_eq!(run, JobRun::Done(()), "an outage after {micros} µs");
@@ -1594,7 +1593,7 @@ fn a_job_hears_a_distant_node_if_a_near_one_has_lost_the_mark() {
     let client = world.builder().build().unwrap();
     world.clone().run(async move {
         let job = client.job("report").every(INTERVAL);
-        let run = || job.clone().run(async { Ok::<_, Infallible>(()) });
+        let run = || job.clone().run(async { Ok::<_, !>(()) });
         world.sleep(INTERVAL).await;
         assert_eq!(run().await.unwrap(), JobRun::Done(()));
         world.delete(0, "report");
@@ -1619,11 +1618,11 @@ fn a_host_does_not_take_the_mark_of_a_second_run_for_its_own() {
                 clock.sleep(Duration::from_millis(50)).await;
                 clock.refuse(0, Duration::from_millis(outage));
                 clock.cut(0);
-                Ok::<_, Infallible>(())
+                Ok::<_, !>(())
             }));
             let (first, second) = world.clone().run(async move {
                 world.sleep(Duration::from_millis(20)).await;
-                let second = second.run(async { Ok::<_, Infallible>(()) }).await;
+                let second = second.run(async { Ok::<_, !>(()) }).await;
                 (first.await.unwrap(), second.unwrap())
             });
             if second == JobRun::Done(()) {
@@ -1645,7 +1644,7 @@ fn a_host_is_told_if_its_key_was_deleted_and_the_job_ran_twice() {
     });
     let run = world.clone().run(first.run(async move {
         world.delete(0, "report");
-        second.run(async { Ok::<_, Infallible>(()) }).await
+        second.run(async { Ok::<_, !>(()) }).await
     }));
     assert_eq!(run.unwrap(), JobRun::DoneUnmarked(JobRun::Done(())));
 }
@@ -1799,7 +1798,7 @@ fn a_host_whose_first_lease_has_expired_may_have_missed_the_mark() {
 fn after_an_outage(job: fn(Job) -> Job, outage: Duration) -> Result<JobTurn, AcquireError> {
     let world = Hosts::new(1, 0);
     let host = || job(world.builder().build().unwrap().job("job"));
-    let done = world.run(host().run(async { Ok::<_, Infallible>(()) }));
+    let done = world.run(host().run(async { Ok::<_, !>(()) }));
     assert_eq!(done, Ok(JobRun::Done(())));
     world.freeze(0, outage);
     let second = host();
@@ -1867,7 +1866,7 @@ fn a_host_whose_first_try_outlasts_the_mark_does_not_run_the_job() {
     ] {
         let world = Hosts::new(1, 0);
         let [first, second] = connected(&world).map(|it| it.job("job").every(interval));
-        let done = world.run(first.run(async { Ok::<_, Infallible>(()) }));
+        let done = world.run(first.run(async { Ok::<_, !>(()) }));
         assert_eq!(done, Ok(JobRun::Done(())));
         world.freeze(0, outage);
         let turn = world.run(async move { second.acquire_within(patience).await });
@@ -2399,7 +2398,7 @@ fn a_job_sees_a_short_mark_although_one_node_lacks_it_and_one_is_frozen() {
     let client = world.builder().build().unwrap();
     world.clone().run(async move {
         let job = client.job("report").at_least(Duration::from_secs(3));
-        let run = || job.clone().run(async { Ok::<_, Infallible>(()) });
+        let run = || job.clone().run(async { Ok::<_, !>(()) });
         assert_eq!(run().await.unwrap(), JobRun::Done(()));
         world.delete(0, "report");
         world.freeze(4, INTERVAL);
@@ -2431,7 +2430,7 @@ fn a_host_that_sees_neither_a_holder_nor_a_mark_takes_over_a_failed_job() {
     world.clone().run(async move {
         let guard = first.lock("report").acquire().await.unwrap();
         let job = second.job("report").every(INTERVAL);
-        let running = world.spawn(job.run(async { Ok::<_, Infallible>(()) }));
+        let running = world.spawn(job.run(async { Ok::<_, !>(()) }));
         world.sleep(Duration::from_secs(1)).await;
         // the first host dies, and leaves its key on one node
         drop(guard.detach().unwrap());
@@ -2443,7 +2442,7 @@ fn a_host_that_sees_neither_a_holder_nor_a_mark_takes_over_a_failed_job() {
 }
 
 /// What a host gets at the second tick, if another host had the lock for more than half of the interval, and left no mark.
-fn after_a_late_run(schedule: fn(Job) -> Job) -> JobRun<(), Infallible> {
+fn after_a_late_run(schedule: fn(Job) -> Job) -> JobRun<(), !> {
     let world = Hosts::new(3, 0);
     let other = world.builder().build().unwrap().lock("report");
     let (held, clock) = (world.run(other.acquire()).unwrap(), world.clone());
@@ -2453,7 +2452,7 @@ fn after_a_late_run(schedule: fn(Job) -> Job) -> JobRun<(), Infallible> {
     });
     let job = schedule(world.builder().build().unwrap().job("report"));
     world.clone().run(async move {
-        let late = job.clone().run(async { Ok::<_, Infallible>(()) }).await;
+        let late = job.clone().run(async { Ok::<_, !>(()) }).await;
         assert_eq!(late.unwrap(), JobRun::Done(()));
         world.sleep(INTERVAL.saturating_sub(world.time())).await;
         job.run(async { Ok(()) }).await.unwrap()
@@ -2529,7 +2528,7 @@ fn runs_after_an_outage_at_the_end(seed: u64, outage: Duration) -> usize {
                         world.partition(address, outage);
                     }
                 }
-                Ok::<_, Infallible>(())
+                Ok::<_, !>(())
             };
             let job = client.job("job").every(Duration::from_secs(40));
             let run = job.run(work).await;
@@ -2567,10 +2566,10 @@ fn a_late_mark_on_one_node_does_not_hide_that_the_others_have_expired() {
             for address in &addresses[1..] {
                 clock.partition(*address, SECOND);
             }
-            Ok::<_, Infallible>(())
+            Ok::<_, !>(())
         }));
         pass(&world, delay);
-        let again = world.run(job(waiting).run(async { Ok::<_, Infallible>(()) }));
+        let again = world.run(job(waiting).run(async { Ok::<_, !>(()) }));
         assert_eq!(world.run(done).unwrap(), JobRun::Done(()));
         assert!(!matches!(again, Ok(JobRun::Done(()))), "{delay:?}");
     }
@@ -2650,11 +2649,11 @@ fn a_late_mark_that_finds_a_mark_is_not_repeated() {
                 world.partition(address, Duration::from_secs(12));
             }
             world.sleep(Duration::from_millis(100)).await;
-            Ok::<_, Infallible>(())
+            Ok::<_, !>(())
         };
         let run = job(&first).run(work).await.unwrap();
         assert_eq!(run, JobRun::DoneUnmarked(()));
-        let run = job(&second).run(async { Ok::<_, Infallible>(()) }).await;
+        let run = job(&second).run(async { Ok::<_, !>(()) }).await;
         assert_eq!(run.unwrap(), JobRun::Done(()));
         world.sleep(Duration::from_secs(10)).await;
         assert_eq!(second.unlock("job").await.unwrap().holder, Holder::Free);
@@ -2945,7 +2944,7 @@ fn a_job_ends_without_the_answer_of_a_frozen_node() {
     world.clone().run(async move {
         world.sleep(SECOND).await;
         world.freeze(2, INTERVAL);
-        let run = job.run(async { Ok::<_, Infallible>(world.time()) }).await;
+        let run = job.run(async { Ok::<_, !>(world.time()) }).await;
         let is_prompt = |ended| world.time() < ended + SECOND / 20;
         assert!(
             matches!(run, Ok(JobRun::Done(ended)) if is_prompt(ended)),
@@ -3182,7 +3181,7 @@ fn work_is_stopped_when_its_lease_ends() {
         let work = async move {
             nodes.freeze(0, INTERVAL * 2);
             nodes.sleep(INTERVAL).await;
-            Ok::<_, Infallible>(())
+            Ok::<_, !>(())
         };
         let error = if is_job {
             world.run(client.job("key").ttl(SECOND).run(work)).err()
@@ -3202,10 +3201,10 @@ fn the_mark_is_shorter_by_the_time_of_the_work() {
     let (job, clock) = (client.job("job").every(INTERVAL), world.clone());
     let work = async move {
         clock.sleep(SECOND * 20).await;
-        Ok::<_, Infallible>(())
+        Ok::<_, !>(())
     };
     assert_eq!(world.run(job.clone().run(work)), Ok(JobRun::Done(())));
-    let next = world.run(job.run(async { Ok::<_, Infallible>(()) }));
+    let next = world.run(job.run(async { Ok::<_, !>(()) }));
     let is_rest = |left: Duration| (left + SECOND * 20).abs_diff(INTERVAL / 2) < SECOND;
     assert!(
         matches!(next, Ok(JobRun::DoneElsewhere(left)) if is_rest(left)),

@@ -14,7 +14,6 @@
     reason = "tests"
 )]
 
-use core::convert::Infallible;
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
@@ -311,7 +310,7 @@ impl World {
                     let mut bytes = Vec::new();
                     let Ok(()) = self.clients[client].write(conn, |part| {
                         bytes.extend_from_slice(part);
-                        Ok::<_, Infallible>(part.len())
+                        Ok::<_, !>(part.len())
                     });
                     let delay = self.delay((client, conn), 0);
                     self.schedule(delay, Step::Sent(client, conn, bytes));

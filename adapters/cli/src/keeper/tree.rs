@@ -1,6 +1,5 @@
 //! The processes of the command: starts, finds, signals and kills them.
 
-use core::convert::Infallible;
 use core::str::FromStr;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ffi::OsString;
@@ -236,7 +235,7 @@ pub(super) fn error_number(error: &io::Error) -> i32 {
     error.raw_os_error().unwrap_or(Errno::INVAL.raw_os_error())
 }
 
-fn exec(keeper: &UnixStream, words: &[OsString]) -> io::Result<Infallible> {
+fn exec(keeper: &UnixStream, words: &[OsString]) -> io::Result<!> {
     // the last resort, if both `quorlock` and the keeper are killed
     #[cfg(target_os = "linux")]
     {

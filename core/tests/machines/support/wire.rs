@@ -1,6 +1,5 @@
 //! A client of one node. Tests read and write its bytes.
 
-use core::convert::Infallible;
 use std::collections::VecDeque;
 
 use quorlock_core::{
@@ -61,7 +60,7 @@ pub(crate) fn written(client: &mut CoreClient, conn: Conn) -> String {
     let mut out = Vec::new();
     let Ok(()) = client.write(conn, |bytes| {
         out.extend_from_slice(bytes);
-        Ok::<_, Infallible>(bytes.len())
+        Ok::<_, !>(bytes.len())
     });
     commands(&out);
     String::from_utf8(out).unwrap()

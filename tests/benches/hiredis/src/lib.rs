@@ -23,8 +23,6 @@ pub enum Objects {
 mod missing {
     //! Takes the place of hiredis if it is not installed.
 
-    use core::convert::Infallible;
-
     use crate::Objects;
 
     /// There is no library.
@@ -32,7 +30,7 @@ mod missing {
 
     /// There is no reader.
     #[derive(Debug)]
-    pub struct Reader(Infallible);
+    pub struct Reader(!);
 
     impl Reader {
         /// Always `None`.

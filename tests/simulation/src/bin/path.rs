@@ -13,7 +13,6 @@
     reason = "a tool that can't go on fails with the words at hand"
 )]
 
-use core::convert::Infallible;
 use core::hint::black_box;
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
@@ -94,7 +93,7 @@ impl World {
                     let connection = self.nodes.get_mut(&conn).expect("it stands");
                     let Ok(()) = self.client.write(conn, |bytes| {
                         connection.send(bytes);
-                        Ok::<_, Infallible>(bytes.len())
+                        Ok::<_, !>(bytes.len())
                     });
                     let answers = connection.receive();
                     self.client.handle_input(self.now, conn, &answers);

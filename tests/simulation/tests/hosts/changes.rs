@@ -1,6 +1,5 @@
 //! Tests the procedures of `core/docs/changes.md`: an operator changes the settings of one client after the other.
 
-use core::convert::Infallible;
 use core::net::SocketAddr;
 use core::time::Duration;
 use std::env;
@@ -248,7 +247,7 @@ fn job(world: &Hosts, host: usize, settings: &str, missed: &str) -> smol::Task<&
     world.spawn(async move {
         let work = async {
             clock.sleep(SECOND).await;
-            Ok::<_, Infallible>(())
+            Ok::<_, !>(())
         };
         match job.at_least(10 * SECOND).run(work).await {
             Ok(JobRun::Done(())) => "runs",
