@@ -54,7 +54,7 @@ impl Keys {
     {
         let mut keys: Vec<Bytes> = keys.into_iter().map(Into::into).collect();
         keys.sort_unstable();
-        if let Some([key, _]) = keys.windows(2).find(|pair| pair.first() == pair.last()) {
+        if let Some([key, _]) = keys.array_windows().find(|[one, next]| one == next) {
             return Err(KeysError::Repeated(key.clone()));
         }
         match &*keys {

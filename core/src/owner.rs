@@ -38,11 +38,7 @@ impl ClientId {
     pub(crate) fn is_made_up(self) -> bool {
         let (bytes, number) = (self.0, u128::from_be_bytes(self.0));
         let different = (0..=u8::MAX).filter(|byte| bytes.contains(byte)).count();
-        let step = |pair: &[u8]| match pair {
-            [one, next] => next.wrapping_sub(*one),
-            _ => 0,
-        };
-        let mut steps = bytes.windows(2).map(step);
+        let mut steps = bytes.array_windows().map(|[a, b]| b.wrapping_sub(*a));
         let first = steps.next();
         let half_is_zero = number >> 64 == 0 || number << 64 == 0;
         half_is_zero || different <= 5 || steps.all(|step| Some(step) == first)

@@ -99,7 +99,7 @@ impl CommandDecoder {
         let end = rest.iter().position(|byte| *byte == b'\n');
         let len = self.searched + end.unwrap_or(rest.len());
         let line = input.get(..len).unwrap_or_default();
-        if line.strip_suffix(b"\r").unwrap_or(line).len() > self.limits.line {
+        if line.trim_suffix(b"\r").len() > self.limits.line {
             return Err(DecodeError::new(DecodeErrorKind::LineLimit, 0));
         }
         if end.is_none() && input.len() > allowed {

@@ -21,10 +21,10 @@ use rustix::time::{
 use serde::{Deserialize, Serialize};
 
 /// A clock that goes on while the machine is suspended. It does not change when the time of day is set.
-#[cfg(target_os = "linux")]
-const CLOCK: ClockId = ClockId::Boottime;
-#[cfg(not(target_os = "linux"))]
-const CLOCK: ClockId = ClockId::Monotonic;
+const CLOCK: ClockId = cfg_select! {
+    target_os = "linux" => ClockId::Boottime,
+    _ => ClockId::Monotonic,
+};
 
 /// A time that all processes of this machine understand: the time since the machine was started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -355,7 +355,7 @@ async fn acquire(
         // dropping the future of the request cancels it
         failed = poll_fn(|cx| supervisor.poll_interrupted(cx, keys)) => Err(failed),
         granted = granted => granted.map_err(|error| refused(&error, keys, args)),
-        never = warn_of_own_lock(keys, args.permits, report), if args.embedded.is_none() => match never {},
+        never = warn_of_own_lock(keys, args.permits, report), if args.embedded.is_none() => never,
     }
 }
 

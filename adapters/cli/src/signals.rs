@@ -86,7 +86,7 @@ pub(crate) fn ignores(pid: Pid, signal: Signal) -> bool {
 /// The status file of a process in /proc. It has the name of the program, which need not be UTF-8.
 fn status_of(process: impl Display) -> String {
     let status = fs::read(format!("/proc/{process}/status")).unwrap_or_default();
-    String::from_utf8_lossy(&status).into_owned()
+    String::from_utf8_lossy_owned(status)
 }
 
 /// Lets Ctrl-C and `docker stop` end the first process of a container, until [`Signals::start`]. The kernel drops each signal that

@@ -121,7 +121,7 @@ impl Supervisor {
         let ended = tokio::select! {
             biased;
             ended = self.follow(args, guard, report, (rule, told), &has_killed) => ended,
-            never = kill_if_late(guard, rule, kill, &has_killed) => match never {},
+            never = kill_if_late(guard, rule, kill, &has_killed) => never,
         };
         let has_exited = matches!(&ended, Ok(Ended::Held(status)) if status.code().is_some());
         if let Some(terminal) = terminal.filter(|_| !has_exited) {

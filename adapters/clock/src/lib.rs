@@ -54,63 +54,59 @@ impl Default for Clock {
     }
 }
 
-#[cfg(any(
-    target_os = "android",
-    target_os = "fuchsia",
-    target_os = "ios",
-    target_os = "linux",
-    target_os = "macos",
-    target_os = "openbsd"
-))]
-mod system {
-    use core::time::Duration;
+cfg_select! {
+    any(
+        target_os = "android",
+        target_os = "fuchsia",
+        target_os = "ios",
+        target_os = "linux",
+        target_os = "macos",
+        target_os = "openbsd"
+    ) => {
+        mod system {
+            use core::time::Duration;
 
-    use rustix::time::{ClockId, clock_gettime};
+            use rustix::time::{ClockId, clock_gettime};
 
-    #[cfg(any(target_os = "ios", target_os = "macos"))]
-    const CLOCK: ClockId = ClockId::Monotonic;
-    #[cfg(not(any(target_os = "ios", target_os = "macos")))]
-    const CLOCK: ClockId = ClockId::Boottime;
+            const CLOCK: ClockId = cfg_select! {
+                any(target_os = "ios", target_os = "macos") => ClockId::Monotonic,
+                _ => ClockId::Boottime,
+            };
 
-    /// The time since the machine was started.
-    pub(super) type Time = Duration;
+            /// The time since the machine was started.
+            pub(super) type Time = Duration;
 
-    pub(super) fn now() -> Time {
-        // this can only fail for negative times, which this clock does not have
-        Duration::try_from(clock_gettime(CLOCK)).unwrap_or_default()
+            pub(super) fn now() -> Time {
+                // this can only fail for negative times, which this clock does not have
+                Duration::try_from(clock_gettime(CLOCK)).unwrap_or_default()
+            }
+
+            pub(super) fn since(origin: Time) -> Duration {
+                now().saturating_sub(origin)
+            }
+
+            /// A test can't suspend the machine, and until a suspend all clocks run alike.
+            #[cfg(target_os = "linux")]
+            #[test]
+            fn linux_uses_the_clock_that_counts_a_suspend() {
+                assert_eq!(CLOCK, ClockId::Boottime);
+            }
+        }
     }
+    _ => {
+        mod system {
+            use core::time::Duration;
+            use std::time::Instant;
 
-    pub(super) fn since(origin: Time) -> Duration {
-        now().saturating_sub(origin)
-    }
+            pub(super) type Time = Instant;
 
-    /// A test can't suspend the machine, and until a suspend all clocks run alike.
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn linux_uses_the_clock_that_counts_a_suspend() {
-        assert_eq!(CLOCK, ClockId::Boottime);
-    }
-}
+            pub(super) fn now() -> Time {
+                Instant::now()
+            }
 
-#[cfg(not(any(
-    target_os = "android",
-    target_os = "fuchsia",
-    target_os = "ios",
-    target_os = "linux",
-    target_os = "macos",
-    target_os = "openbsd"
-)))]
-mod system {
-    use core::time::Duration;
-    use std::time::Instant;
-
-    pub(super) type Time = Instant;
-
-    pub(super) fn now() -> Time {
-        Instant::now()
-    }
-
-    pub(super) fn since(origin: Time) -> Duration {
-        origin.elapsed()
+            pub(super) fn since(origin: Time) -> Duration {
+                origin.elapsed()
+            }
+        }
     }
 }

@@ -343,7 +343,7 @@ impl fmt::Display for Refusal {
         }
         write!(f, " not acquired in {:.1?}", self.waited)?;
         write!(f, " ({} of {} votes needed", self.needed, self.nodes)?;
-        ErrorList(&self.problems).fmt(f)?;
+        error_list(&self.problems).fmt(f)?;
         if self.held_here {
             f.write_str("; another guard of this client holds it")?;
         }
@@ -352,15 +352,11 @@ impl fmt::Display for Refusal {
 }
 
 /// The errors or problems of nodes, for the end of a message.
-pub(crate) struct ErrorList<'a, T>(pub(crate) &'a [(String, T)]);
-
-impl<T: fmt::Display> fmt::Display for ErrorList<'_, T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (name, error) in self.0 {
-            write!(f, "; {name}: {error}")?;
-        }
-        Ok(())
-    }
+pub(crate) fn error_list(errors: &[(String, impl fmt::Display)]) -> impl fmt::Display {
+    fmt::from_fn(move |f| {
+        let mut errors = errors.iter();
+        errors.try_for_each(|(name, error)| write!(f, "; {name}: {error}"))
+    })
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use quorlock_core::{
 };
 use tracing::field::display;
 
-use crate::error::{ErrorList, Lost, LostCause};
+use crate::error::{Lost, LostCause, error_list};
 use crate::lock_state::{LockProgress, LockState};
 use crate::log;
 use crate::mailbox::{Outcome, Submission};
@@ -389,7 +389,7 @@ impl ExtendFailure {
             return "the nodes have answered too late for a lease of this length".to_owned();
         }
         let (missing, taken, failed) = (&self.missing, &self.held_by_other, &self.failed);
-        let errors = ErrorList(&self.errors);
+        let errors = error_list(&self.errors);
         format!("key missing: {missing}; held by another owner: {taken}; failed: {failed}{errors}")
     }
 }
@@ -517,6 +517,11 @@ impl fmt::Display for Release {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let answer = |(name, verdict)| format!("{name}: {verdict}");
         let answers = self.nodes().map(answer).collect::<Vec<_>>().join(", ");
-        write!(f, "{} ({answers}{})", self.verdict, ErrorList(&self.errors))
+        write!(
+            f,
+            "{} ({answers}{})",
+            self.verdict,
+            error_list(&self.errors)
+        )
     }
 }

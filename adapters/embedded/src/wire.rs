@@ -153,7 +153,7 @@ impl Parser {
 
 /// The number of arguments. 0 for an empty or negative array, which Redis skips.
 fn array_length(line: &[u8], bounds: Bounds) -> Result<usize, Failure> {
-    let digits = line.strip_prefix(b"*").unwrap_or(line);
+    let digits = line.trim_prefix(b"*");
     let invalid = || malformed("invalid multibulk length");
     let length = integer(digits).ok_or_else(invalid)?;
     let length = usize::try_from(length.max(0)).map_err(|_| invalid())?;
@@ -178,7 +178,7 @@ fn unexpected(wanted: &[u8], found: u8) -> Failure {
 ///
 /// This is stricter than Rust's own parser, like `string2ll` of Redis: it accepts no `+`, no leading zeros and no `-0`.
 pub(crate) fn integer(text: &[u8]) -> Option<i64> {
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
+    let digits = text.trim_prefix(b"-");
     let is_canonical = match digits {
         [b'0'] => text.len() == 1,
         [first, ..] => first.is_ascii_digit() && *first != b'0',

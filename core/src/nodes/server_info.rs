@@ -135,7 +135,7 @@ pub(crate) fn eviction(info: &[u8]) -> Option<&[u8]> {
 fn field<'a>(info: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     info.split(|byte| *byte == b'\n').find_map(|line| {
         let value = line.strip_prefix(name)?.strip_prefix(b":")?;
-        Some(value.strip_suffix(b"\r").unwrap_or(value))
+        Some(value.trim_suffix(b"\r"))
     })
 }
 

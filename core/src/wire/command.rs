@@ -1,5 +1,6 @@
 //! The commands that a client sends to its nodes, and how they are encoded. The answers are in [`reply`](super::reply).
 
+use core::fmt::NumBuffer;
 use core::slice;
 
 use bytes::BytesMut;
@@ -380,8 +381,8 @@ impl Command {
                 self.encode_channels(node, out);
             }
             Instruction::Set(claim) => {
-                let mut room = [0; 20];
-                let ttl = decimal(u64::from(claim.ttl.as_millis()), &mut room);
+                let mut room = NumBuffer::new();
+                let ttl = claim.ttl.as_millis().format_into(&mut room).as_bytes();
                 let command: [&[u8]; 6] = [b"SET", key, &claim.owner.text(), b"NX", b"PX", ttl];
                 encode::command(out, &command);
             }
@@ -482,8 +483,8 @@ impl NodeOptions {
             encode::bulk(out, b"");
             return;
         };
-        let mut room = [0; 20];
-        let millis = decimal(u64::from(self.max_ttl.as_millis()), &mut room);
+        let mut room = NumBuffer::new();
+        let millis = self.max_ttl.as_millis().format_into(&mut room).as_bytes();
         encode::bulk_of(out, &[b"A:", incarnation.as_bytes(), b":", millis]);
     }
 }
@@ -504,31 +505,4 @@ fn begin_call(script: Script, use_eval: bool, keys: usize, arguments: usize, out
         encode::bulk(out, script.sha.as_bytes());
     }
     encode::bulk_integer(out, i64::try_from(keys).unwrap_or(1));
-}
-
-/// Writes a number in decimal, at the end of `room`.
-fn decimal(mut number: u64, room: &mut [u8; 20]) -> &[u8] {
-    let mut used = 0;
-    for digit in room.iter_mut().rev() {
-        *digit = b'0' + (number % 10) as u8;
-        number /= 10;
-        used += 1;
-        if number == 0 {
-            break;
-        }
-    }
-    room.get(room.len() - used..).unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn numbers_are_written_in_decimal() {
-        for number in [0, 7, 10, 30_000, u64::MAX] {
-            let text = alloc::string::ToString::to_string(&number);
-            assert_eq!(decimal(number, &mut [0; 20]), text.as_bytes());
-        }
-    }
 }

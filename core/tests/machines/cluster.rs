@@ -393,8 +393,7 @@ fn a_map_counts_although_the_client_has_asked_another_node_since() {
     let mut replies: VecDeque<(u64, &str, String)> = VecDeque::new();
     for now in (2_000..2_500).step_by(10) {
         world.to(now);
-        while replies.front().is_some_and(|(at, ..)| *at <= now) {
-            let (_, host, reply) = replies.pop_front().unwrap();
+        while let Some((_, host, reply)) = replies.pop_front_if(|(at, ..)| *at <= now) {
             world.receive(host, &reply);
         }
         if world.client.voters(b"foo") == Some(world.node("a").into()) {

@@ -157,8 +157,7 @@ fn line<'a>(case: &Case<'a>) -> &'a [u8] {
 /// Whether a number has a leading zero, or is -0.
 fn padded(case: &Case<'_>) -> bool {
     let digits = line(case);
-    let digits = digits.strip_prefix(b"-").unwrap_or(digits);
-    let digits = digits.strip_prefix(b"+").unwrap_or(digits);
+    let digits = digits.trim_prefix(b"-").trim_prefix(b"+");
     digits.starts_with(b"0")
 }
 
@@ -167,7 +166,7 @@ fn is_decimal(line: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(line) else {
         return false;
     };
-    let unsigned = text.strip_prefix('-').unwrap_or(text);
+    let unsigned = text.trim_prefix('-');
     let mantissa = unsigned.split(['e', 'E']).next().unwrap_or_default();
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
     let are_digits = |it: &str| !it.is_empty() && it.bytes().all(|byte| byte.is_ascii_digit());
@@ -248,5 +247,5 @@ fn repeats(tree: &Tree) -> bool {
         _ => return false,
     };
     seen.sort_unstable();
-    seen.windows(2).any(|pair| pair[0] == pair[1])
+    seen.array_windows().any(|[one, next]| one == next)
 }

@@ -1111,7 +1111,7 @@ fn longest_stall(seed: u64) -> Duration {
         times
     });
     times.sort();
-    let stalls = times.windows(2).map(|it| it[1].abs_diff(it[0]));
+    let stalls = times.array_windows().map(|[one, next]| next.abs_diff(*one));
     stalls.max().unwrap()
 }
 

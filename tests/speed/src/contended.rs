@@ -148,7 +148,7 @@ impl Owners {
         for (_, client, task) in &grants {
             turns[client * TASKS + task] += 1;
         }
-        let changes = grants.windows(2).filter(|pair| pair[0].1 != pair[1].1);
+        let changes = grants.array_windows().filter(|[one, next]| one.1 != next.1);
         let took = changes
             .map(|pair| pair[1].0.saturating_sub(pair[0].0))
             .collect();

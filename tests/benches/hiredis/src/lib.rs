@@ -41,12 +41,12 @@ mod missing {
 
         /// Never called.
         pub fn feed(&mut self, _bytes: &[u8]) {
-            match self.0 {}
+            self.0
         }
 
         /// Never called.
         pub fn take(&mut self) -> bool {
-            match self.0 {}
+            self.0
         }
     }
 

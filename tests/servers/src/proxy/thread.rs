@@ -1,5 +1,6 @@
 //! The thread of the proxy. It follows the rules that tests set on the [`Board`], and sleeps in `poll` until something happens.
 
+use core::mem::DropGuard;
 use core::net::SocketAddr;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -18,14 +19,8 @@ const MOST_CONNECTIONS: usize = 4096;
 
 /// Runs until the test stops the proxy.
 pub(super) fn run(board: &Board, waker: &Waker, listener: TcpListener, target: SocketAddr) {
-    /// Marks the thread as ended, even if it panics.
-    struct End<'a>(&'a Board);
-    impl Drop for End<'_> {
-        fn drop(&mut self) {
-            self.0.end();
-        }
-    }
-    let _end = End(board);
+    // marks the thread as ended, even if it panics
+    let _end = DropGuard::new(board, Board::end);
     let mut thread = Thread::new(listener, target);
     loop {
         let (mut orders, number) = board.read(waker);

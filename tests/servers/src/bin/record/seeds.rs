@@ -242,7 +242,7 @@ fn until_quote(text: &str) -> (String, &str) {
 
 /// The word, or the script that it stands for.
 fn placeholder(word: &str) -> String {
-    let inner = word.strip_prefix('{').and_then(|it| it.strip_suffix('}'));
+    let inner = word.strip_circumfix('{', '}');
     let Some((name, part)) = inner.and_then(|inner| inner.split_once('.')) else {
         return word.to_owned();
     };
