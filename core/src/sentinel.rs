@@ -277,6 +277,8 @@ fn endpoint(host: Option<&str>, port: Option<&str>) -> Option<Endpoint> {
 #[cfg(test)]
 #[expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
 
     const EPOCH: &str =
@@ -446,6 +448,6 @@ mod tests {
         );
         let huge = "$99999999\r\n";
         let error = receive(&mut sentinel, huge).expect_err("over the limit");
-        assert!(matches!(error, SentinelError::Decode(_)), "{error}");
+        assert_matches!(error, SentinelError::Decode(_), "{error}");
     }
 }

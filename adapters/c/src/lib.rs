@@ -356,6 +356,7 @@ mod tests {
         reason = "tests"
     )]
 
+    use core::assert_matches;
     use core::ptr::null;
 
     use quorlock_embedded::{SocketEvent, Sockets};
@@ -451,12 +452,12 @@ mod tests {
             let (mut client, mut sockets) = (client(), Sockets::new(1));
             acquire(&mut client, b"a");
             let acquired = next_event(&mut client, &mut sockets);
-            assert!(matches!(acquired.what, What::Acquired), "{acquired:?}");
+            assert_matches!(acquired.what, What::Acquired, "{acquired:?}");
             let other = Conn::from_bits(1 << 32);
             sockets.connect(other);
             sockets.write(other, command).unwrap();
             let lost = next_event(&mut client, &mut sockets);
-            assert!(matches!(lost.what, What::Lost), "{lost:?}");
+            assert_matches!(lost.what, What::Lost, "{lost:?}");
             let left = time(lost.at).duration_since(sockets.now());
             assert_eq!(left, Duration::ZERO);
         }
@@ -475,7 +476,7 @@ mod tests {
             sockets.write(other, delete.as_bytes()).unwrap();
             quorlock_release(&mut client, sockets.now().as_nanos(), lock);
             let released = next_event(&mut client, &mut sockets);
-            assert!(matches!(released.what, What::Released), "{released:?}");
+            assert_matches!(released.what, What::Released, "{released:?}");
             assert_eq!(released.at, at);
         }
     }
@@ -504,7 +505,7 @@ mod tests {
             let (mut client, mut sockets) = (client(), Sockets::new(1));
             let locks = [b"a", b"b"].map(|key| acquire(&mut client, key));
             let first = next_event(&mut client, &mut sockets);
-            assert!(matches!(first.what, What::Acquired), "{first:?}");
+            assert_matches!(first.what, What::Acquired, "{first:?}");
             let second = locks.into_iter().find(|lock| *lock != first.lock).unwrap();
             let now = sockets.now().as_nanos();
             if closes {
@@ -513,7 +514,7 @@ mod tests {
                 assert_eq!(quorlock_release(&mut client, now, second), 0);
             }
             let next = next_event(&mut client, &mut sockets);
-            assert!(matches!(next.what, What::Released), "{next:?}");
+            assert_matches!(next.what, What::Released, "{next:?}");
         }
     }
 

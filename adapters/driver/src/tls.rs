@@ -525,6 +525,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for Encrypted<S> {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
     use core::task::Waker;
 
     use futures_util::io::BufWriter;
@@ -613,7 +614,7 @@ mod tests {
             (r"MC4CAQAwBQYDK2Vw\n", 6),
         ] {
             let error = read(&format!("{start}{}", "secret/+".repeat(lines)).into());
-            assert!(matches!(error, Err(TlsError::TextForFile)), "{error:?}");
+            assert_matches!(error, Err(TlsError::TextForFile));
         }
     }
 
@@ -623,7 +624,7 @@ mod tests {
         let (mut stream, sent) = stream(None);
         assert!(stream.poll_write(cx, b"one").is_pending());
         let written = stream.poll_write(cx, b"one two");
-        assert!(matches!(written, Poll::Ready(Ok(3))));
+        assert_matches!(written, Poll::Ready(Ok(3)));
         assert_eq!(*locked(&sent), b"one");
     }
 
@@ -631,8 +632,8 @@ mod tests {
     fn the_reason_of_the_server_can_be_read_after_a_failed_write() {
         let cx = &mut Context::from_waker(Waker::noop());
         let (mut stream, _) = stream(Some(io::ErrorKind::BrokenPipe));
-        assert!(matches!(stream.poll_write(cx, b"one"), Poll::Ready(Err(_))));
+        assert_matches!(stream.poll_write(cx, b"one"), Poll::Ready(Err(_)));
         let read = stream.poll_read(cx, &mut [0; 8]);
-        assert!(matches!(read, Poll::Ready(Ok(4))));
+        assert_matches!(read, Poll::Ready(Ok(4)));
     }
 }

@@ -1,6 +1,7 @@
 //! A client whose task runs seldom keeps its locks, and does not blame its node. The node is healthy, and the clock is simulated.
 #![allow(missing_docs, clippy::unwrap_used, reason = "tests")]
 
+use core::assert_matches;
 use core::fmt;
 use core::net::SocketAddr;
 use core::pin::Pin;
@@ -264,7 +265,7 @@ fn a_result_in_each_poll_does_not_hold_up_timeouts() {
         assert!(poll(caller).is_pending());
         world.step(BLOCKED);
     }
-    assert!(matches!(poll(&mut waiter), Poll::Ready(Err(_))));
+    assert_matches!(poll(&mut waiter), Poll::Ready(Err(_)));
 }
 
 /// Holds up the client's task, as a slow log does.

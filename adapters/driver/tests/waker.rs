@@ -1,6 +1,7 @@
 //! The client's task and its callers wake each other when they must, and not more often. The tests poll all futures by hand.
 #![allow(missing_docs, clippy::unwrap_used, reason = "tests")]
 
+use core::assert_matches;
 use core::fmt;
 use core::future::Future;
 use core::net::SocketAddr;
@@ -404,7 +405,7 @@ fn a_request_in_the_inbox_wakes_the_task_and_so_does_its_error() {
     assert!(task.is_woken());
     task.run_until(&caller);
     let result = caller.poll().unwrap();
-    assert!(matches!(result, Err(AcquireError::BadRequest { .. })));
+    assert_matches!(result, Err(AcquireError::BadRequest { .. }));
 }
 
 #[test]
@@ -465,10 +466,10 @@ fn requests_and_releases_in_the_inbox_end_with_the_task() {
     let mut release = Polled::start(guards.remove(0).release());
     drop(task);
     assert!(caller.is_woken() && release.is_woken());
-    assert!(matches!(caller.poll(), Some(Err(AcquireError::Closed))));
+    assert_matches!(caller.poll(), Some(Err(AcquireError::Closed)));
     assert!(release.poll().is_some());
     let later = pin!(client.lock("b").acquire()).poll(&mut Context::from_waker(Waker::noop()));
-    assert!(matches!(later, Poll::Ready(Err(AcquireError::Closed))));
+    assert_matches!(later, Poll::Ready(Err(AcquireError::Closed)));
 }
 
 #[test]

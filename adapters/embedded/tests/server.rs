@@ -1,6 +1,7 @@
 //! The node on a loopback port: many clients, and the ends of connections and servers.
 #![allow(clippy::panic, clippy::unwrap_used, reason = "tests fail by panicking")]
 
+use core::assert_matches;
 use core::net::SocketAddr;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
@@ -351,7 +352,7 @@ fn blocking_in(phase: &'static str) -> Mistake {
 fn a_loop_that_leaves_out_a_node_is_noticed() {
     for used in [1, 2] {
         let mistake = try_with(move |_, node| node < used, |_, _| Ok(())).unwrap_err();
-        assert!(matches!(mistake, Mistake::MissingNode), "{mistake}");
+        assert_matches!(mistake, Mistake::MissingNode, "{mistake}");
     }
 }
 
@@ -359,7 +360,7 @@ fn a_loop_that_leaves_out_a_node_is_noticed() {
 fn a_loop_that_releases_only_its_first_node_is_noticed() {
     let uses = |phase: &str, node| phase != "release" || node == 0;
     let mistake = try_with(uses, |_, _| Ok(())).unwrap_err();
-    assert!(matches!(mistake, Mistake::LateRelease(_)), "{mistake}");
+    assert_matches!(mistake, Mistake::LateRelease(_), "{mistake}");
 }
 
 /// The first node gets the lock 100 ms after the others.
@@ -386,19 +387,19 @@ fn a_loop_that_fails_because_it_has_lost_its_lock_is_told_the_reason() {
 #[test]
 fn a_loop_that_waits_for_all_grants_is_noticed() {
     let mistake = blocking_in("acquire");
-    assert!(matches!(mistake, Mistake::WaitsForOneNode), "{mistake}");
+    assert_matches!(mistake, Mistake::WaitsForOneNode, "{mistake}");
 }
 
 #[test]
 fn a_loop_that_waits_for_all_renewals_is_noticed() {
     let mistake = blocking_in("renew");
-    assert!(matches!(mistake, Mistake::WaitsForOneNode), "{mistake}");
+    assert_matches!(mistake, Mistake::WaitsForOneNode, "{mistake}");
 }
 
 #[test]
 fn a_loop_that_waits_for_a_frozen_node_before_its_release_is_noticed() {
     let mistake = blocking_in("release");
-    assert!(matches!(mistake, Mistake::LateRelease(_)), "{mistake}");
+    assert_matches!(mistake, Mistake::LateRelease(_), "{mistake}");
 }
 
 /// A loop may be another process, which takes its time to start.

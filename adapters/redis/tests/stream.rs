@@ -1,6 +1,7 @@
 //! What the client reads from a connection of redis-rs.
 #![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
+use core::assert_matches;
 use core::task::{Context, Poll, Waker};
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -68,9 +69,9 @@ async fn no_answer_follows_an_error() {
         info(),
     ];
     let mut stream = stream_with(answers.into());
-    assert!(matches!(write(&mut *stream, 1), Poll::Ready(Ok(_))));
-    assert!(matches!(write(&mut *stream, 2), Poll::Ready(Err(_))));
-    assert!(matches!(read(&mut *stream), Poll::Ready(Ok(bytes)) if bytes == b":1\r\n"));
+    assert_matches!(write(&mut *stream, 1), Poll::Ready(Ok(_)));
+    assert_matches!(write(&mut *stream, 2), Poll::Ready(Err(_)));
+    assert_matches!(read(&mut *stream), Poll::Ready(Ok(bytes)) if bytes == b":1\r\n");
     let rest = read(&mut *stream);
     assert!(rest.is_pending(), "{rest:?}");
 }
@@ -79,18 +80,18 @@ async fn no_answer_follows_an_error() {
 #[tokio::test]
 async fn no_answer_counts_if_the_run_id_is_not_confirmed() {
     let busy = redis::parse_redis_value(b"-BUSY Redis is busy running a script\r\n");
-    assert!(matches!(busy, Ok(Value::ServerError(_))));
+    assert_matches!(busy, Ok(Value::ServerError(_)));
     let without_run_id = Value::BulkString(b"redis_version:7.0.15\r\n".into());
     for second in [busy, Ok(without_run_id), Ok(Value::Nil)] {
         let info = Value::BulkString(b"run_id:first\r\n".into());
         let answers = [Ok(Value::Int(1)), Ok(info), Ok(Value::Int(2)), second];
         let mut stream = stream_with(answers.into());
-        assert!(matches!(write(&mut *stream, 1), Poll::Ready(Ok(_))));
-        assert!(matches!(read(&mut *stream), Poll::Ready(Ok(bytes)) if bytes == b":1\r\n"));
+        assert_matches!(write(&mut *stream, 1), Poll::Ready(Ok(_)));
+        assert_matches!(read(&mut *stream), Poll::Ready(Ok(bytes)) if bytes == b":1\r\n");
         let written = write(&mut *stream, 1);
         let rest = read(&mut *stream);
         assert!(rest.is_pending(), "{rest:?}");
-        assert!(matches!(written, Poll::Ready(Err(_))));
+        assert_matches!(written, Poll::Ready(Err(_)));
     }
 }
 
@@ -122,12 +123,9 @@ async fn waitaof_is_in_the_pipeline_of_its_wait() {
     let bytes = [time, wait, waitaof, time].concat();
     let taken = stream.poll_write(&mut Context::from_waker(Waker::noop()), bytes.as_bytes());
     let first_three = bytes.len() - time.len();
-    assert!(
-        matches!(taken, Poll::Ready(Ok(it)) if it == first_three),
-        "{taken:?}"
-    );
+    assert_matches!(taken, Poll::Ready(Ok(it)) if it == first_three);
     let replies = b":1\r\n:2\r\n:3\r\n";
-    assert!(matches!(read(&mut *stream), Poll::Ready(Ok(it)) if it == replies[..]));
+    assert_matches!(read(&mut *stream), Poll::Ready(Ok(it)) if it == replies[..]);
 }
 
 /// Valkey 9.1 reads 20 KB at a time. If that ends inside the `WAITAOF`, it stops answering.
@@ -142,10 +140,7 @@ async fn wait_and_waitaof_do_not_follow_a_long_pipeline() {
         let mut stream = stream_with((0..count + 4).map(|_| Ok(Value::Int(1))).collect());
         let bytes = [&times, wait, waitaof].concat();
         let taken = stream.poll_write(&mut Context::from_waker(Waker::noop()), bytes.as_bytes());
-        assert!(
-            matches!(taken, Poll::Ready(Ok(it)) if it == times.len()),
-            "{count}: {taken:?}"
-        );
+        assert_matches!(taken, Poll::Ready(Ok(it)) if it == times.len(), "{count}");
     }
 }
 
@@ -213,9 +208,9 @@ async fn a_restart_is_noticed_if_the_uptime_has_not_grown() {
     });
     let answers = answers.into_iter().flatten().map(Ok).collect();
     let mut stream = stream_with(answers);
-    assert!(matches!(write(&mut *stream, 1), Poll::Ready(Ok(_))));
+    assert_matches!(write(&mut *stream, 1), Poll::Ready(Ok(_)));
     thread::sleep(Duration::from_millis(1_100));
-    assert!(matches!(write(&mut *stream, 1), Poll::Ready(Err(_))));
+    assert_matches!(write(&mut *stream, 1), Poll::Ready(Err(_)));
 }
 
 #[test]
@@ -252,8 +247,9 @@ async fn commands_that_would_change_the_connection_are_not_sent() {
                 .poll_write(&mut Context::from_waker(Waker::noop()), &command)
                 .is_ready()
         );
-        assert!(
-            matches!(read(&mut *stream), Poll::Ready(Ok(it)) if it.starts_with(b"-ERR")),
+        assert_matches!(
+            read(&mut *stream),
+            Poll::Ready(Ok(it)) if it.starts_with(b"-ERR"),
             "{name}"
         );
     }

@@ -1,5 +1,7 @@
 //! Acquiring a lock: rounds and their votes, nodes that come and go, and several clients at once.
 
+use core::assert_matches;
+
 use quorlock_core::commands::{NextStep, NodeState, Operation, ServerInfo};
 use quorlock_core::event::{AcquireFailure, Warning};
 use quorlock_core::{
@@ -250,10 +252,10 @@ fn invalid_requests_are_refused_before_a_command_is_sent() {
         max: 4_096,
     };
     assert_eq!(refused(AcquireRequest::new(long, ttl(1_000))), too_long);
-    assert!(matches!(
+    assert_matches!(
         refused(AcquireRequest::new("k", ttl(2))),
         RequestError::Ttl(TtlError::WithinDrift { .. })
-    ));
+    );
     world.no_command();
     for longest in [vec![b'k'; 4_096], vec![b'k']] {
         let request = AcquireRequest::new(longest, ttl(3));
@@ -466,7 +468,7 @@ fn a_round_is_not_bounded_by_the_time_to_connect() {
     for n in 0..3 {
         world.answer(n, &a, Said::Done);
     }
-    assert!(matches!(world.event(), Event::Acquired(_)));
+    assert_matches!(world.event(), Event::Acquired(_));
 }
 
 #[test]
@@ -627,7 +629,7 @@ fn an_unchanged_node_is_reported_once() {
     world.ready(0);
     assert_eq!(world.poll_event(), None);
     world.down(0);
-    assert!(matches!(world.poll_event(), Some(Event::Node(_))));
+    assert_matches!(world.poll_event(), Some(Event::Node(_)));
     world.down(0);
     assert_eq!(world.poll_event(), None);
 }
@@ -647,7 +649,7 @@ fn a_node_that_comes_while_a_round_is_pending_takes_part_in_it_once() {
     world.ready(2);
     world.no_command();
     world.answer(1, &first, held(100));
-    assert!(matches!(world.event(), Event::AcquireFailed(_)));
+    assert_matches!(world.event(), Event::AcquireFailed(_));
     assert_eq!(world.command(Operation::Release).to, nodes(&[0, 2]));
 }
 
@@ -765,10 +767,7 @@ fn a_waiter_that_keeps_its_grants_reports_the_rival_at_its_deadline() {
     world.command(Operation::HandOver);
     world.run_to(SOON);
     let reason = failure(world.event()).reason;
-    assert!(
-        matches!(reason, AcquireFailure::Contended { .. }),
-        "{reason:?}"
-    );
+    assert_matches!(reason, AcquireFailure::Contended { .. });
 }
 
 #[test]
@@ -782,10 +781,7 @@ fn the_other_client_yields() {
                 (Operation::Release, nodes(&[1, 2]))
             );
             let reason = failure(world.event()).reason;
-            assert!(
-                matches!(reason, AcquireFailure::Contended { .. }),
-                "{reason:?}"
-            );
+            assert_matches!(reason, AcquireFailure::Contended { .. });
             return;
         }
     }
@@ -975,10 +971,7 @@ fn a_single_try_fails_if_it_finds_a_deleted_key() {
     let (reason, problems) = (failed.reason, failed.problems);
     // the former holder notices the loss only at its next renewal, so the lock is not free before that
     let is_later = |it| it >= millis(TTL / 4);
-    assert!(
-        matches!(reason, AcquireFailure::Contended { free_in } if free_in.is_some_and(is_later)),
-        "{reason:?}"
-    );
+    assert_matches!(reason, AcquireFailure::Contended { free_in } if free_in.is_some_and(is_later));
     assert!(
         problems.contains(&(node(0), Problem::KeyDeleted)),
         "{problems:?}"
@@ -1043,7 +1036,7 @@ fn a_waiter_gets_the_lock_after_a_job_mark_is_deleted() {
         answer_next_round(&mut world, day.clone());
         // an operator deletes the mark
         answer_next_round(&mut world, Said::Done);
-        assert!(matches!(world.event(), Event::Acquired(_)));
+        assert_matches!(world.event(), Event::Acquired(_));
     }
 }
 
@@ -1238,7 +1231,7 @@ fn a_released_key_is_granted_at_once() {
     let command = world.command(Operation::Acquire);
     world.answer(0, &command, Said::Done);
     world.answer(1, &command, Said::Done);
-    assert!(matches!(world.event(), Event::Acquired(_)));
+    assert_matches!(world.event(), Event::Acquired(_));
 }
 
 /// One node had no key to release, and answers before the others.
@@ -1253,7 +1246,7 @@ fn a_released_key_is_granted_when_a_quorum_has_reported_that() {
     world.answer(1, &command, Said::Done);
     world.no_event();
     world.answer(2, &command, Said::Done);
-    assert!(matches!(world.event(), Event::Acquired(_)));
+    assert_matches!(world.event(), Event::Acquired(_));
 }
 
 #[test]
@@ -1268,7 +1261,7 @@ fn a_release_that_is_heard_of_while_the_node_is_asked_counts() {
             .set
             .handle_answer(world.now, node(index), command.id, answer);
     }
-    assert!(matches!(world.event(), Event::Acquired(_)));
+    assert_matches!(world.event(), Event::Acquired(_));
 }
 
 #[test]
@@ -1278,7 +1271,7 @@ fn an_ended_lease_does_not_delay_a_waiter() {
     assert!(asks_by(&mut world, LEFT + 8));
     let command = world.last.clone().unwrap();
     world.answer_all(&command, &Said::Done);
-    assert!(matches!(world.event(), Event::Acquired(_)));
+    assert_matches!(world.event(), Event::Acquired(_));
 }
 
 /// The holder has died, and its lease ends on all nodes at the same time.
@@ -1297,7 +1290,7 @@ fn a_refusal_that_arrives_late_does_not_delay_a_waiter() {
     for index in 0..3 {
         world.answer(index, &command, Said::Done);
     }
-    assert!(matches!(world.event(), Event::Acquired(_)));
+    assert_matches!(world.event(), Event::Acquired(_));
 }
 
 /// The time of a round, in ms.
@@ -1418,9 +1411,9 @@ fn waiters_that_found_no_room_ask_when_the_earlier_commands_are_polled() {
     }
     for _ in 0..3 {
         assert_eq!(world.set.poll_timeout(), Some(world.now));
-        assert!(matches!(world.set.poll(), NextStep::Send(_)));
+        assert_matches!(world.set.poll(), NextStep::Send(_));
     }
-    assert!(matches!(world.set.poll(), NextStep::Sleep(_)));
+    assert_matches!(world.set.poll(), NextStep::Sleep(_));
 }
 
 /// The error of the third node comes after the grant, so no result shows it.
@@ -1548,7 +1541,7 @@ fn a_warning_does_not_end_with_a_vote_that_is_an_error() {
         let Some(Event::Node(change)) = world.poll_event() else {
             panic!("no warning of {code}");
         };
-        assert!(matches!(change.warning, Some(Warning::Refuses(it)) if it.code() == code));
+        assert_matches!(change.warning, Some(Warning::Refuses(it)) if it.code() == code);
         world.answer(1, &acquire, held(TTL));
         world.answer(2, &acquire, held(TTL));
         while let Some(command) = world.next_command() {

@@ -1,5 +1,7 @@
 //! Tests a client through its bytes: the order of replies, polls, and mistakes of the program around it.
 
+use core::assert_matches;
+
 use quorlock_core::commands::{Locks, Operation};
 use quorlock_core::event::{LeaseLostCause, Verdict};
 use quorlock_core::server::{counter, script};
@@ -291,7 +293,7 @@ fn a_single_1_confirms_all_releases_of_a_call() {
     let (mut wire, _) = two_released();
     wire.client.close(wire.now, at(5_000));
     wire.receive(":1\r\n");
-    assert!(matches!(wire.events().last(), Some(Event::Closed(_))));
+    assert_matches!(wire.events().last(), Some(Event::Closed(_)));
     // the script returns no other number
     let (mut wire, _) = two_released();
     wire.receive(":0\r\n");
@@ -535,7 +537,7 @@ fn keys_with_the_same_checksum_have_queues_of_their_own() {
 fn a_lock_that_its_caller_expires_or_detaches_is_not_renewed() {
     let (mut expired, lock) = holding();
     expired.client.expire(expired.now, lock);
-    assert!(matches!(expired.events()[..], [Event::Lost(_)]));
+    assert_matches!(expired.events()[..], [Event::Lost(_)]);
     let (mut detached, lock) = holding();
     detached.client.detach(detached.now, lock).unwrap();
     for mut wire in [expired, detached] {
@@ -551,7 +553,7 @@ fn pushes_and_attributes_are_not_taken_for_replies() {
     wire.receive(">2\r\n+invalidate\r\n*1\r\n$1\r\nk\r\n");
     assert_eq!(wire.events(), []);
     wire.receive("|1\r\n+ttl\r\n:9\r\n*3\r\n:1\r\n:0\r\n:17\r\n");
-    assert!(matches!(wire.events()[..], [Event::Acquired(_)]));
+    assert_matches!(wire.events()[..], [Event::Acquired(_)]);
 }
 
 #[test]
@@ -568,10 +570,10 @@ fn replies_that_no_script_gives_end_the_connection() {
         wire.receive(bytes);
         let disconnect = Some(Output::Disconnect(wire.conn));
         assert_eq!(wire.asked(), disconnect, "{bytes}");
-        assert!(matches!(
+        assert_matches!(
             wire.client.problem(wire.now, node(0)),
             Some(Problem::Disconnected(_))
-        ));
+        );
     }
     let mut wire = Wire::ready(config(1));
     wire.receive(":1\r\n");
@@ -594,7 +596,7 @@ fn unsent_bytes_do_not_ask_for_a_timeout() {
 fn after_close_every_node_is_disconnected_and_nothing_is_due() {
     let mut wire = Wire::ready(config(1));
     wire.client.close(wire.now, at(1_000));
-    assert!(matches!(wire.events()[..], [Event::Closed(_)]));
+    assert_matches!(wire.events()[..], [Event::Closed(_)]);
     assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
     assert_eq!(wire.client.poll_timeout(), None);
 }
@@ -608,7 +610,7 @@ fn replies_cut_anywhere_are_read_alike() {
         wire.receive(&reply[..cut]);
         assert_eq!(wire.events(), []);
         wire.receive(&reply[cut..]);
-        assert!(matches!(wire.events()[..], [Event::Acquired(_)]));
+        assert_matches!(wire.events()[..], [Event::Acquired(_)]);
     }
 }
 
@@ -622,7 +624,7 @@ fn closing_without_patience_still_writes_the_releases() {
     assert!(wire.sent().contains(script::RELEASE.sha));
     wire.events(); // polls until the client sleeps
     wire.to(wire.now);
-    assert!(matches!(wire.events().last(), Some(Event::Closed(_))));
+    assert_matches!(wire.events().last(), Some(Event::Closed(_)));
 }
 
 /// A loop may pass replies and timeouts to the client before it writes.
@@ -646,7 +648,7 @@ fn the_deadline_of_close_does_not_drop_releases_that_are_not_written_yet() {
         assert!(wire.sent().contains("$3\r\nkey\r\n"), "{has_reply}");
         wire.events(); // polls until the client sleeps
         wire.to(wire.now);
-        assert!(matches!(wire.events().last(), Some(Event::Closed(_))));
+        assert_matches!(wire.events().last(), Some(Event::Closed(_)));
     }
 }
 
@@ -700,7 +702,7 @@ fn a_refused_subscription_is_answered_in_its_place() {
         ]
         .concat(),
     );
-    assert!(matches!(wire.events()[..], [Event::Acquired(_)]));
+    assert_matches!(wire.events()[..], [Event::Acquired(_)]);
     assert_eq!(
         wire.client.problem(wire.now, node(0)),
         None,
@@ -757,7 +759,7 @@ fn late_bytes_of_an_old_connection_answer_nothing() {
     assert_eq!(written(&mut wire.client, old), "");
     assert_eq!(wire.events(), Vec::new());
     wire.receive("*3\r\n:1\r\n:0\r\n:1\r\n");
-    assert!(matches!(wire.events()[..], [Event::Acquired(_)]));
+    assert_matches!(wire.events()[..], [Event::Acquired(_)]);
 }
 
 /// Milliseconds in place of nanoseconds do not compile: see the documentation of `Instant`.
@@ -862,7 +864,7 @@ fn a_failed_write_that_is_not_reported_does_not_keep_the_client_busy() {
         wire.client.write(wire.conn, |_| Err("broken")),
         Err("broken")
     );
-    assert!(matches!(wire.client.poll(), Output::Sleep(Some(_))));
+    assert_matches!(wire.client.poll(), Output::Sleep(Some(_)));
     wire.to(wire.now + millis(1_001));
     assert_eq!(
         wire.client.problem(wire.now, node(0)),
@@ -988,7 +990,7 @@ fn a_client_that_takes_many_locks_pads_the_counters() {
                 wire.receive("-OOM it does not matter\r\n");
             }
             wire.receive("*3\r\n:1\r\n:0\r\n:1\r\n");
-            assert!(matches!(wire.events()[..], [Event::Acquired(_)]));
+            assert_matches!(wire.events()[..], [Event::Acquired(_)]);
         }
         assert_eq!(padded, expected);
     }

@@ -1,5 +1,6 @@
 //! Tests a client of a cluster through its bytes: how it finds nodes, follows redirects, and notices nodes that leave.
 
+use core::assert_matches;
 use core::cell::Cell;
 use core::ops::Range;
 use std::collections::VecDeque;
@@ -73,7 +74,7 @@ fn a_redirect_is_followed_within_the_round_and_learned() {
         "the client uses one round"
     );
     world.receive("a", DONE);
-    assert!(matches!(world.events()[..], [Event::Acquired(_)]));
+    assert_matches!(world.events()[..], [Event::Acquired(_)]);
     // the next command goes to the new node at once
     world.acquire("foo", Wait::Try);
     assert!(world.sent("a").contains("foo"));
@@ -230,10 +231,7 @@ fn a_node_that_was_not_known_is_connected_and_then_asked() {
     assert!(world.sent("c").contains("foo"));
     world.receive("c", DONE);
     let events = world.events();
-    assert!(
-        matches!(events.last(), Some(Event::Acquired(_))),
-        "{events:?}"
-    );
+    assert_matches!(events.last(), Some(Event::Acquired(_)), "{events:?}");
 }
 
 /// The client was paused before it read the redirect. No grant could count any more, but its key would block the lock.
@@ -245,7 +243,7 @@ fn a_round_that_is_over_follows_no_redirect() {
     world.now += millis(6_000);
     world.receive("b", &World::ask("a"));
     assert!(!world.sent("a").contains("foo"));
-    assert!(matches!(world.events()[..], [Event::AcquireFailed(_)]));
+    assert_matches!(world.events()[..], [Event::AcquireFailed(_)]);
 }
 
 /// The first round times out. Its redirect arrives when the node has already got the second round.
@@ -295,7 +293,7 @@ fn a_moving_slot_is_asked_for_once_after_asking() {
         "{asked}"
     );
     world.receive("a", &format!("+OK\r\n{DONE}"));
-    assert!(matches!(world.events()[..], [Event::Acquired(_)]));
+    assert_matches!(world.events()[..], [Event::Acquired(_)]);
     // the client has not changed its slot map
     let ttl = Ttl::new(millis(10_000)).unwrap();
     world.client.extend(world.now, lock, ttl).unwrap();
@@ -303,7 +301,7 @@ fn a_moving_slot_is_asked_for_once_after_asking() {
     world.receive("b", &World::ask("a"));
     assert!(world.sent("a").starts_with(ASKING));
     world.receive("a", &format!("+OK\r\n{DONE}"));
-    assert!(matches!(world.events()[..], [Event::Extended(_)]));
+    assert_matches!(world.events()[..], [Event::Extended(_)]);
     // until the slot has moved
     world.client.release(world.now, lock).unwrap();
     world.sent("b");
@@ -311,7 +309,7 @@ fn a_moving_slot_is_asked_for_once_after_asking() {
     let released = world.sent("a");
     assert!(!released.contains("ASKING") && released.contains("foo"));
     world.receive("a", ":1\r\n");
-    assert!(matches!(world.events()[..], [Event::Released(it)] if it.verdict == Verdict::Verified));
+    assert_matches!(world.events()[..], [Event::Released(it)] if it.verdict == Verdict::Verified);
 }
 
 #[test]
@@ -597,7 +595,7 @@ fn a_closed_client_does_not_try_the_seeds_again() {
     world.tell_slots("seed", &[(0, 16_383, "a")]);
     world.break_off("a");
     world.client.close(world.now, world.now);
-    assert!(matches!(world.events().last(), Some(Event::Closed(_))));
+    assert_matches!(world.events().last(), Some(Event::Closed(_)));
     world.wants();
     world.to(5_000);
     assert_eq!(world.wants(), []);
@@ -1097,7 +1095,7 @@ fn a_single_try_outlasts_a_seed_without_slots() {
     assert!(world.sent("a").contains("foo"));
     world.events();
     world.receive("a", DONE);
-    assert!(matches!(world.events()[..], [Event::Acquired(_)]));
+    assert_matches!(world.events()[..], [Event::Acquired(_)]);
 }
 
 /// This user may not ask for the slots. The round has turned to the first seed, so it does not follow the redirect of the other one.
@@ -1118,7 +1116,7 @@ fn a_single_try_outlasts_a_seed_without_slots_that_connects_later() {
     world.sent("b");
     world.events();
     world.receive("b", DONE);
-    assert!(matches!(world.events()[..], [Event::Acquired(_)]));
+    assert_matches!(world.events()[..], [Event::Acquired(_)]);
 }
 
 /// The client holds `foo` on `b`, and its first renewal is due.
@@ -1153,7 +1151,7 @@ fn a_redirected_renewal_waits_for_the_connection_to_its_new_node() {
                 // the slot is still on the former node
                 assert!(world.sent("b").contains(script::EXTEND.sha));
             } else {
-                assert!(matches!(world.events()[..], [Event::ExtendFailed(_)]));
+                assert_matches!(world.events()[..], [Event::ExtendFailed(_)]);
             }
         }
     }
@@ -1167,7 +1165,7 @@ fn a_renewal_fails_at_once_if_it_is_redirected_to_a_node_that_is_down() {
     world.events();
     world.receive("b", &World::ask("a"));
     let events = world.events();
-    assert!(matches!(events[..], [Event::ExtendFailed(_)]), "{events:?}");
+    assert_matches!(events[..], [Event::ExtendFailed(_)], "{events:?}");
 }
 
 /// The client reaches `b`, but the rest of the cluster does not, and has promoted its replica.
@@ -1409,8 +1407,9 @@ fn no_answer_to_an_unsubscribe_reaches_another_command() {
             world.receive("b", reply);
         }
         let events = world.events();
-        assert!(
-            matches!(&events[..], [Event::Acquired(won), Event::AcquireFailed(lost)] if [won.lock, lost.lock] == [free, held]),
+        assert_matches!(
+            &events[..],
+            [Event::Acquired(won), Event::AcquireFailed(lost)] if [won.lock, lost.lock] == [free, held],
             "{answer:?}: {events:?}"
         );
     }
@@ -1573,7 +1572,7 @@ fn a_late_redirect_is_ignored() {
     world.receive("b", &World::moved("c"));
     world.receive("a", DONE);
     let events = world.events();
-    assert!(matches!(events[..], [Event::Acquired(_)]), "{events:?}");
+    assert_matches!(events[..], [Event::Acquired(_)], "{events:?}");
 }
 
 #[test]
@@ -1878,7 +1877,7 @@ fn a_stale_map_drops_no_node_that_a_redirect_has_named() {
     world.connect("c");
     assert!(world.sent("c").contains("foo"));
     world.receive("c", DONE);
-    assert!(matches!(world.events()[..], [.., Event::Acquired(_)]));
+    assert_matches!(world.events()[..], [.., Event::Acquired(_)]);
     // if no map ever names the node, the client drops it after all
     let map = World::slots(&[(0, 8_191, "a"), (8_192, 16_383, "b")]);
     world.wants();
@@ -2429,10 +2428,7 @@ fn a_release_outlasts_an_outage_of_the_most_primaries() {
             Event::Released(released) => Some(released.verdict),
             _ => None,
         });
-        assert!(
-            matches!(verdict, Some(Verdict::Unverified { .. })),
-            "{count}: {verdict:?}"
-        );
+        assert_matches!(verdict, Some(Verdict::Unverified { .. }), "{count}");
     }
 }
 
@@ -2469,8 +2465,9 @@ fn the_mark_of_a_job_outlasts_an_outage_of_the_most_primaries() {
         // the node had executed the first one, and has the mark
         world.receive("b", "*4\r\n:1\r\n:0\r\n:1\r\n:-1\r\n");
         let events = world.events();
-        assert!(
-            matches!(&events[..], [Event::Released(it)] if it.verdict == Verdict::Verified),
+        assert_matches!(
+            &events[..],
+            [Event::Released(it)] if it.verdict == Verdict::Verified,
             "{count}: {events:?}"
         );
     }
@@ -2536,10 +2533,7 @@ fn a_node_that_is_back_must_wait_after_its_clock_has_jumped() {
     drop_and_find_again(&mut world);
     // the jump is so small that a comparison with the clock of `a` does not reveal it
     let cause = quarantine_of_b(&mut world, 2).cause;
-    assert!(
-        matches!(cause, QuarantineCause::ClockJumped(_)),
-        "{cause:?}"
-    );
+    assert_matches!(cause, QuarantineCause::ClockJumped(_));
 }
 
 /// `b` may have been a replica meanwhile. Then the leases that its primary has granted end early on `b`.
@@ -2550,7 +2544,7 @@ fn a_node_that_is_back_must_wait_again_if_its_clock_is_still_ahead() {
     tell_next(&mut world, 2_000..2_500, "old");
     tell_next(&mut world, 3_000..3_500, "b");
     let Quarantine { cause, left } = quarantine_of_b(&mut world, 5);
-    assert!(matches!(cause, QuarantineCause::ClockApart(_)), "{cause:?}");
+    assert_matches!(cause, QuarantineCause::ClockApart(_));
     assert!(left > Config::MAX_TTL.as_duration(), "{left:?}");
 }
 

@@ -1,5 +1,6 @@
 //! Tests the commands for nodes, word for word, and how the client reads their replies.
 
+use core::assert_matches;
 use core::time::Duration;
 
 use bytes::BytesMut;
@@ -366,7 +367,7 @@ fn a_node_that_stalls_may_still_answer() {
     world.no_event();
     world.answer(0, &command, Said::Done);
     world.answer(2, &command, Said::Done);
-    assert!(matches!(world.event(), Event::Acquired(_)));
+    assert_matches!(world.event(), Event::Acquired(_));
 }
 
 /// The node may have restarted with its data just before the job ended.

@@ -1,5 +1,6 @@
 //! Tests one connection: its handshake, how a client notices that it is dead, and how it connects again.
 
+use core::assert_matches;
 use core::time::Duration;
 
 use bytes::BytesMut;
@@ -478,10 +479,7 @@ fn the_handshake_reads_the_clock_of_a_server_whose_info_has_no_time() {
     assert!(wire.sent().contains("TIME"));
     wire.receive(&time(1_700_000_017));
     let problem = wire.client.problem(wire.now, node(0));
-    assert!(
-        matches!(problem, Some(Problem::Quarantined(_))),
-        "{problem:?}"
-    );
+    assert_matches!(problem, Some(Problem::Quarantined(_)));
 }
 
 /// A server that runs a long script refuses everything but the login.
@@ -972,7 +970,7 @@ fn a_second_connection_to_the_same_server_is_replaced() {
     wire.answer_handshake(&info(RUN));
     assert_eq!(wire.asked(), Some(Output::Disconnect(second)));
     wire.to(at(2_000));
-    assert!(matches!(wire.asked(), Some(Output::Connect(it)) if it.node() == node(1)));
+    assert_matches!(wire.asked(), Some(Output::Connect(it)) if it.node() == node(1));
 }
 
 /// Such a node would refuse the release of each new lock as well, and the client would repeat each release every 100 ms.
@@ -1122,7 +1120,7 @@ fn waiters_ask_a_busy_node_when_it_has_answered_and_in_order() {
         assert!(sent.contains(key), "{key}: {sent}");
         assert_eq!(sent.matches("EVALSHA").count(), 1, "{sent}");
         wire.receive(GRANTED);
-        assert!(matches!(wire.events()[..], [Event::Acquired(_)]), "{key}");
+        assert_matches!(wire.events()[..], [Event::Acquired(_)], "{key}");
     }
 }
 
@@ -1321,7 +1319,7 @@ fn a_handshake_gets_nudges_too() {
         assert!(wire.sent().contains("key"));
         wire.events();
         wire.receive(GRANTED);
-        assert!(matches!(wire.events()[..], [Event::Acquired(_)]));
+        assert_matches!(wire.events()[..], [Event::Acquired(_)]);
     }
 }
 
@@ -1444,7 +1442,7 @@ fn a_try_whose_script_finds_the_node_full_goes_back_in_line() {
     wire.receive(&":1\r\n".repeat(5));
     assert!(asks(&mut wire));
     wire.receive(GRANTED);
-    assert!(matches!(wire.events()[..], [Event::Acquired(_)]));
+    assert_matches!(wire.events()[..], [Event::Acquired(_)]);
 }
 
 /// Otherwise one slow node would multiply the rounds for each busy key.
@@ -1456,7 +1454,7 @@ fn a_full_node_causes_no_further_round_if_the_key_has_an_owner() {
     world.answer(0, &acquire, Said::Overloaded);
     world.answer(1, &acquire, Said::HeldByOther(Some(millis(500))));
     let reason = failure(world.event()).reason;
-    assert!(matches!(reason, AcquireFailure::Contended { .. }));
+    assert_matches!(reason, AcquireFailure::Contended { .. });
 }
 
 /// The two other nodes have room, so a new round would start at once, and fail in the same way.

@@ -1,5 +1,6 @@
 //! Tests fair queues: the places of waiters on the nodes, which waiter a node names, and who asks when.
 
+use core::assert_matches;
 use core::time::Duration;
 
 use bytes::BytesMut;
@@ -486,10 +487,7 @@ fn without_the_servers_time_a_waiter_has_no_place_yet() {
     );
     world.acquire(Wait::Forever);
     let acquire = world.command(Operation::Acquire);
-    assert!(matches!(
-        acquire.queue,
-        Some(FairQueue { waiter: None, .. })
-    ));
+    assert_matches!(acquire.queue, Some(FairQueue { waiter: None, .. }));
     let sample = facts(world.now).clock.unwrap();
     world.set.handle_clock(world.now, node(0), sample);
     refuse(&mut world, &acquire, &held(LEFT));
@@ -525,7 +523,7 @@ fn a_closed_client_leaves_the_queues_first() {
     assert_eq!(failed.reason, AcquireFailure::Closed);
     world.no_event();
     world.answer_all(&leave, &Said::Missing);
-    assert!(matches!(world.event(), Event::Closed(_)));
+    assert_matches!(world.event(), Event::Closed(_));
 }
 
 /// Two nodes refused the round that won. The release also removes the waiter's places there.
@@ -636,10 +634,7 @@ fn a_single_try_does_not_queue() {
     let mut world = world_of(&fair(3));
     world.acquire(Wait::Try);
     let acquire = world.command(Operation::Acquire);
-    assert!(matches!(
-        acquire.queue,
-        Some(FairQueue { waiter: None, .. })
-    ));
+    assert_matches!(acquire.queue, Some(FairQueue { waiter: None, .. }));
     for index in 0..2 {
         world.answer(index, &acquire, Said::NotNext(millis(700)));
     }
@@ -735,6 +730,6 @@ fn a_lost_lock_gives_up_its_place() {
     world.answer_all(&command, &Said::Done);
     acquired(world.poll_event().unwrap());
     world.run_to(TTL);
-    assert!(matches!(world.poll_event(), Some(Event::Lost(_))));
+    assert_matches!(world.poll_event(), Some(Event::Lost(_)));
     assert_eq!(turn(&world.command(Operation::Release)), turn(&command));
 }

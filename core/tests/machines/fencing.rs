@@ -1,5 +1,7 @@
 //! Tests fencing tokens: a client proposes a token above all known ones, and tries again if a node has a higher one.
 
+use core::assert_matches;
+
 use quorlock_core::commands::{ClockSample, NodeState, Operation, ServerInfo};
 use quorlock_core::event::{AcquireFailure, Closed, Verdict};
 use quorlock_core::{
@@ -338,10 +340,10 @@ fn a_held_lock_is_contended_whatever_the_counters() {
     let second = world.command(Operation::Acquire);
     world.answer(1, &second, held(500));
     world.answer(2, &second, held(500));
-    assert!(matches!(
+    assert_matches!(
         failure(world.event()).reason,
         AcquireFailure::Contended { .. }
-    ));
+    );
 }
 
 /// Answers that the token is too low, until the client stops asking. Returns the number of rounds.
@@ -683,10 +685,7 @@ fn a_token_is_lowered_only_once_in_a_row() {
         vote(&mut world, &[held(100), Said::Done, Said::TokenTooHigh]);
     }
     let reason = failure(world.event()).reason;
-    assert!(
-        matches!(reason, AcquireFailure::Contended { .. }),
-        "{reason:?}"
-    );
+    assert_matches!(reason, AcquireFailure::Contended { .. });
 }
 
 /// During a pause of the waiter, an operator resets the counters that were far ahead.

@@ -1,5 +1,6 @@
 //! Tests which nodes may vote. Nodes that were restarted, are not armed, or have a clock that jumps may not vote for a while.
 
+use core::assert_matches;
 use core::time::Duration;
 
 use quorlock_core::commands::{NodeState, Operation, RunId, ServerInfo};
@@ -130,10 +131,10 @@ fn a_refusal_names_the_nodes_in_quarantine() {
     world.no_command();
     let failed = failure(world.event());
     assert_eq!(failed.reason, AcquireFailure::Unreachable);
-    assert!(matches!(
+    assert_matches!(
         failed.problems[..],
         [(_, Problem::Quarantined(_)), (_, Problem::Quarantined(_))]
-    ));
+    );
 }
 
 #[test]
@@ -276,10 +277,7 @@ fn a_guard_that_cannot_be_read_is_asked_for_again() {
     let text = world.command(Operation::Arm);
     assert!(text.use_eval && !arm.use_eval);
     world.answer(0, &text, failed("LOADING Redis is loading"));
-    assert!(matches!(
-        world.set.problem(node(0)),
-        Some(Problem::Server(_))
-    ));
+    assert_matches!(world.set.problem(node(0)), Some(Problem::Server(_)));
     run_to(&mut world, 500);
     let arm = world.command(Operation::Arm);
     world.answer(0, &arm, Said::Done);
@@ -328,10 +326,7 @@ fn a_guard_is_asked_by_its_text_where_the_script_is_missing_and_only_once() {
     let arm = world.command(Operation::Arm);
     world.answer(0, &arm, failed("OOM command not allowed"));
     world.no_command();
-    assert!(matches!(
-        world.set.problem(node(0)),
-        Some(Problem::Server(_))
-    ));
+    assert_matches!(world.set.problem(node(0)), Some(Problem::Server(_)));
 }
 
 fn facts_of(server: u8) -> ServerInfo {
@@ -453,7 +448,7 @@ fn a_clock_that_jumps_forward_costs_the_vote_for_the_longest_lease() {
             continue;
         }
         let news = quarantine(&world, 0);
-        assert!(matches!(news.cause, QuarantineCause::ClockJumped(by) if by > millis(2_900)));
+        assert_matches!(news.cause, QuarantineCause::ClockJumped(by) if by > millis(2_900));
         assert_eq!(news.left, millis(30_302));
         assert_eq!(failure(world.event()).reason, AcquireFailure::Unreachable);
         assert_eq!(
@@ -532,10 +527,7 @@ fn neither_a_new_connection_nor_an_armed_key_ends_the_quarantine_after_a_jump() 
             }
             if seconds > 0 {
                 let cause = quarantine(&world, 0).cause;
-                assert!(
-                    matches!(cause, QuarantineCause::ClockJumped(_)),
-                    "{guard:?}"
-                );
+                assert_matches!(cause, QuarantineCause::ClockJumped(_), "{guard:?}");
             }
             world.down(0);
             run_to(&mut world, 1_000);
@@ -550,12 +542,9 @@ fn neither_a_new_connection_nor_an_armed_key_ends_the_quarantine_after_a_jump() 
         // a failover: the replica is old, but the keys have expired early there too
         let cause = quarantine(&world, 0).cause;
         if guard == RestartCheck::Strict {
-            assert!(matches!(cause, QuarantineCause::Replaced(_)), "{cause:?}");
+            assert_matches!(cause, QuarantineCause::Replaced(_));
         } else {
-            assert!(
-                matches!(cause, QuarantineCause::ClockJumped(_)),
-                "{cause:?}"
-            );
+            assert_matches!(cause, QuarantineCause::ClockJumped(_));
         }
     }
 }
@@ -567,10 +556,7 @@ fn a_clock_far_from_the_others_costs_the_vote_once() {
         connect_ahead(&mut world, index, ahead, 9_999);
     }
     let apart = quarantine(&world, 0);
-    assert!(
-        matches!(apart.cause, QuarantineCause::ClockApart(_)),
-        "{apart:?}"
-    );
+    assert_matches!(apart.cause, QuarantineCause::ClockApart(_), "{apart:?}");
     assert_eq!(world.set.problem(node(1)), None);
     assert_eq!(world.set.problem(node(2)), None);
     run_to(&mut world, 30_302);
@@ -620,7 +606,7 @@ fn clocks_are_compared_again_after_better_readings() {
         world.set.handle_clock(world.now, node(index), sample);
     }
     let cause = quarantine(&world, 0).cause;
-    assert!(matches!(cause, QuarantineCause::ClockApart(_)), "{cause:?}");
+    assert_matches!(cause, QuarantineCause::ClockApart(_));
 }
 
 const HOUR_US: u64 = 3_600_000_000;
@@ -677,7 +663,7 @@ fn a_cleared_clock_is_announced_and_can_be_suspected_again() {
     world.down(2);
     connect_ahead(&mut world, 2, 0, 9_999);
     let cause = quarantine(&world, 1).cause;
-    assert!(matches!(cause, QuarantineCause::ClockApart(_)), "{cause:?}");
+    assert_matches!(cause, QuarantineCause::ClockApart(_));
 }
 
 /// The node that disagrees is down. Its clock may still be the right one.
@@ -691,7 +677,7 @@ fn half_of_the_clocks_do_not_clear_a_clock_that_is_ahead() {
         world.down(count - 1);
         connect_ahead(&mut world, count - 1, HOUR_US, 9_999);
         let cause = quarantine(&world, 1).cause;
-        assert!(matches!(cause, QuarantineCause::ClockApart(_)), "{cause:?}");
+        assert_matches!(cause, QuarantineCause::ClockApart(_));
     }
 }
 
@@ -708,10 +694,7 @@ fn a_quarantine_does_not_replace_a_refusal() {
     world.set.handle_clock(world.now, node(0), jump);
     run_to(&mut world, 100_000);
     let problem = world.set.problem(node(0));
-    assert!(
-        matches!(problem, Some(Problem::NeedsInfo(_))),
-        "{problem:?}"
-    );
+    assert_matches!(problem, Some(Problem::NeedsInfo(_)));
 }
 
 #[test]
@@ -875,10 +858,7 @@ fn a_stall_does_not_let_a_server_vote_twice() {
             world.set.handle_node(world.now, node(1), state);
         }
         let problem = world.set.problem(node(1));
-        assert!(
-            matches!(problem, Some(Problem::SameServer(_))),
-            "{problem:?}"
-        );
+        assert_matches!(problem, Some(Problem::SameServer(_)));
     }
 }
 
@@ -920,7 +900,7 @@ fn clocks_that_change_do_not_clear_a_clock_that_was_ahead() {
         change(&mut world);
         connect_ahead(&mut world, 2, 0, 9_999);
         let cause = quarantine(&world, 1).cause;
-        assert!(matches!(cause, QuarantineCause::ClockApart(_)), "{cause:?}");
+        assert_matches!(cause, QuarantineCause::ClockApart(_));
     }
 }
 
@@ -946,7 +926,7 @@ fn a_clock_far_from_the_others_is_reported_once() {
         while world.poll_event().is_some() {}
         connect_ahead(&mut world, index, ahead, 9_999);
     }
-    assert!(matches!(world.poll_event(), Some(Event::Node(_))));
+    assert_matches!(world.poll_event(), Some(Event::Node(_)));
     assert_eq!(world.poll_event(), None);
 }
 
@@ -961,16 +941,10 @@ fn a_missing_permission_outlasts_a_clock_jump() {
     world.ready_with(0, info(&world, 0));
     world.down(0);
     world.ready_with(0, info(&world, 5_000_000));
-    assert!(matches!(
-        world.set.problem(node(0)),
-        Some(Problem::NeedsScripts(_))
-    ));
+    assert_matches!(world.set.problem(node(0)), Some(Problem::NeedsScripts(_)));
     run_to(&mut world, 40_000);
     let problem = world.set.problem(node(0));
-    assert!(
-        matches!(problem, Some(Problem::NeedsScripts(_))),
-        "after the timer: {problem:?}"
-    );
+    assert_matches!(problem, Some(Problem::NeedsScripts(_)), "after the timer");
 }
 
 /// The refusal and the repeated round have the same time, but that round has not asked the node.
@@ -1069,7 +1043,7 @@ fn an_armed_node_does_not_vote_if_its_clock_is_far_from_the_others() {
         world.answer(index, &arm, Said::Done);
     }
     let cause = quarantine(&world, 2).cause;
-    assert!(matches!(cause, QuarantineCause::ClockApart(_)), "{cause:?}");
+    assert_matches!(cause, QuarantineCause::ClockApart(_));
 }
 
 /// A world whose only node is not connected yet. The longest lease is 30 s, and clocks may drift by `ppm`.

@@ -1,5 +1,6 @@
 //! Tests held locks: renewals, repairs, extensions and losses.
 
+use core::assert_matches;
 use core::mem;
 use std::collections::VecDeque;
 
@@ -112,7 +113,7 @@ fn a_reply_after_the_end_does_not_restore_the_lock() {
     // the process was paused, and reads the reply before its timer fires
     world.now = at(VALIDITY);
     world.answer(0, &command, Said::Done);
-    assert!(matches!(world.event(), Event::Lost(_)));
+    assert_matches!(world.event(), Event::Lost(_));
     world.no_event();
 }
 
@@ -159,7 +160,7 @@ fn a_node_that_lost_the_key_is_repaired_and_does_not_vote() {
     world.no_event();
     world.no_command();
     world.answer(2, &extend, Said::Done);
-    assert!(matches!(world.event(), Event::Extended(_)));
+    assert_matches!(world.event(), Event::Extended(_));
     let heal = world.command(Operation::Repair);
     assert_eq!((heal.to, heal.owner), (nodes(&[0]), extend.owner));
     world.answer(0, &heal, Said::Done);
@@ -278,13 +279,13 @@ fn a_reply_to_an_earlier_renewal_still_counts() {
     let extend = world.first_renewal();
     world.answer(0, &extend, Said::Missing);
     world.answer(1, &extend, Said::ConnectionLost);
-    assert!(matches!(world.event(), Event::ExtendFailed(_)));
+    assert_matches!(world.event(), Event::ExtendFailed(_));
     world.answer(2, &extend, Said::Done);
     world.run_to(500);
     let again = world.command(Operation::Extend);
     assert_eq!(again.to, nodes(&[1]), "the others have answered");
     world.answer(1, &again, Said::Missing);
-    assert!(matches!(world.event(), Event::ExtendFailed(_)));
+    assert_matches!(world.event(), Event::ExtendFailed(_));
     let Event::Lost(lost) = world.event() else {
         panic!()
     };
@@ -303,10 +304,10 @@ fn a_node_that_never_had_the_key_does_not_count_as_one_that_may_have_it() {
     world.answer(0, &acquire, held(500));
     world.answer(1, &acquire, Said::Done);
     world.answer(2, &acquire, Said::Done);
-    assert!(matches!(world.event(), Event::Acquired(_)));
+    assert_matches!(world.event(), Event::Acquired(_));
     let extend = world.first_renewal();
     world.answer(1, &extend, Said::Missing);
-    assert!(matches!(world.event(), Event::Lost(_)));
+    assert_matches!(world.event(), Event::Lost(_));
 }
 
 #[test]
@@ -322,7 +323,7 @@ fn a_node_that_is_being_repaired_may_have_the_key() {
         world.answer(0, &extend, Said::Missing);
         world.answer(1, &extend, Said::Done);
         world.answer(2, &extend, Said::Done);
-        assert!(matches!(world.event(), Event::Extended(_)));
+        assert_matches!(world.event(), Event::Extended(_));
         let repair = world.command(Operation::Repair);
         if let Some(answer) = repaired {
             world.answer(0, &repair, answer);
@@ -342,7 +343,7 @@ fn a_rival_with_a_quorum_ends_the_lock_at_once() {
     let extend = world.first_renewal();
     world.answer(0, &extend, held(500));
     world.answer(1, &extend, held(500));
-    assert!(matches!(world.event(), Event::ExtendFailed(_)));
+    assert_matches!(world.event(), Event::ExtendFailed(_));
     let Event::Lost(lost) = world.event() else {
         panic!()
     };
@@ -360,7 +361,7 @@ fn without_auto_extension_nothing_is_sent() {
     world.event();
     world.run_to(VALIDITY);
     world.no_command();
-    assert!(matches!(world.event(), Event::Lost(_)));
+    assert_matches!(world.event(), Event::Lost(_));
 }
 
 /// The extension succeeds although one node fails, or it fails on two nodes.
@@ -380,7 +381,7 @@ fn an_extension_does_not_start_automatic_renewals() {
         world.answer(2, &extend, Said::Done);
         run_to(&mut world, VALIDITY);
         world.no_command();
-        assert!(matches!(world.event(), Event::Lost(_)));
+        assert_matches!(world.event(), Event::Lost(_));
     }
 }
 
@@ -394,7 +395,7 @@ fn a_node_that_has_refused_the_lock_gets_the_key_soon() {
         world.answer(0, &command, refusal);
         world.answer(1, &command, Said::Done);
         world.answer(2, &command, Said::Done);
-        assert!(matches!(world.event(), Event::Acquired(_)));
+        assert_matches!(world.event(), Event::Acquired(_));
         world.run_to(20);
         let renewal = world.command(Operation::Extend);
         world.answer(0, &renewal, Said::Missing);
@@ -528,7 +529,7 @@ fn a_node_that_comes_after_the_grant_gets_the_key_at_once() {
     world.ready(1);
     let command = world.command(Operation::Acquire);
     world.answer_all(&command, &Said::Done);
-    assert!(matches!(world.event(), Event::Acquired(_)));
+    assert_matches!(world.event(), Event::Acquired(_));
     world.now = at(10);
     world.ready(2);
     while world.poll_event().is_some() {}
@@ -682,8 +683,8 @@ fn a_loss_drops_the_extension_that_waits() {
     let renewal = world.first_renewal();
     world.set.extend(world.now, lock, ttl(TTL)).unwrap();
     world.answer(0, &renewal, Said::Missing);
-    assert!(matches!(world.event(), Event::ExtendFailed(_)));
-    assert!(matches!(world.event(), Event::Lost(_)));
+    assert_matches!(world.event(), Event::ExtendFailed(_));
+    assert_matches!(world.event(), Event::Lost(_));
     world.no_event();
     world.no_command();
 }
@@ -707,7 +708,7 @@ fn a_renewal_needs_the_configured_quorum() {
     }
     world.no_event();
     world.answer(0, &renewal, Said::Done);
-    assert!(matches!(world.event(), Event::Extended(_)));
+    assert_matches!(world.event(), Event::Extended(_));
 }
 
 #[test]
@@ -715,8 +716,8 @@ fn a_lock_is_lost_as_soon_as_too_few_nodes_have_its_key() {
     let (mut world, renewal) = renewal_by_four_of_five();
     world.answer(0, &renewal, Said::Missing);
     world.answer(1, &renewal, Said::Missing);
-    assert!(matches!(world.event(), Event::ExtendFailed(_)));
-    assert!(matches!(world.event(), Event::Lost(it) if it.cause == LeaseLostCause::KeyMissing));
+    assert_matches!(world.event(), Event::ExtendFailed(_));
+    assert_matches!(world.event(), Event::Lost(it) if it.cause == LeaseLostCause::KeyMissing);
 }
 
 #[test]
@@ -729,9 +730,9 @@ fn a_loss_is_told_shortly_before_the_end_of_a_renewed_lease() {
     world.set.extend(world.now, lock, ttl(TTL)).unwrap();
     let renewal = world.command(Operation::Extend);
     world.answer(0, &renewal, Said::Done);
-    assert!(matches!(world.event(), Event::Extended(_)));
+    assert_matches!(world.event(), Event::Extended(_));
     world.set.handle_timeout(at(100 + VALIDITY - 10));
-    assert!(matches!(world.event(), Event::Lost(_)));
+    assert_matches!(world.event(), Event::Lost(_));
 }
 
 /// The third node may have renewed the lease just before it answered.
@@ -742,7 +743,7 @@ fn a_late_renewal_counts_for_the_end_of_the_lease() {
     let renewal = world.first_renewal();
     world.answer(0, &renewal, Said::Done);
     world.answer(1, &renewal, Said::Done);
-    assert!(matches!(world.event(), Event::Extended(_)));
+    assert_matches!(world.event(), Event::Extended(_));
     world.run_to(600);
     world.answer(2, &renewal, Said::Done);
     world.set.release(world.now, lock).unwrap();
@@ -805,7 +806,7 @@ fn a_broken_extension_counts_for_the_end_of_the_lease() {
     for n in 0..3 {
         world.answer(n, &extend, Said::ConnectionLost);
     }
-    assert!(matches!(world.event(), Event::ExtendFailed(_)));
+    assert_matches!(world.event(), Event::ExtendFailed(_));
     world.set.release(world.now, lock).unwrap();
     while world.poll_command().is_some() {}
     world.run_to(2_100);
@@ -827,12 +828,9 @@ fn an_extension_within_the_allowance_is_refused() {
     let mut world = World::new(3);
     let lock = world.hold();
     let refused = world.set.extend(world.now, lock, ttl(2));
-    assert!(
-        matches!(
-            refused,
-            Err(ExtendRequestError::Ttl(TtlError::WithinDrift { .. }))
-        ),
-        "{refused:?}"
+    assert_matches!(
+        refused,
+        Err(ExtendRequestError::Ttl(TtlError::WithinDrift { .. }))
     );
     // from here on, all nodes answer at once
     for t in 1..3_000 {
@@ -952,7 +950,7 @@ fn healing() -> (World, LockId, Command) {
     let extend = world.command(Operation::Extend);
     world.answer(0, &extend, Said::Done);
     world.answer(1, &extend, Said::Done);
-    assert!(matches!(world.event(), Event::Extended(_)));
+    assert_matches!(world.event(), Event::Extended(_));
     world.answer(2, &extend, Said::Missing);
     let heal = world.command(Operation::Repair);
     (world, lock, heal)
@@ -979,7 +977,7 @@ fn a_node_that_renews_after_a_failed_repair_counts_again() {
     world.answer(2, &extend, Said::Done);
     world.answer(0, &extend, Said::Missing);
     world.answer(1, &extend, Said::Done);
-    assert!(matches!(world.event(), Event::Extended(_)));
+    assert_matches!(world.event(), Event::Extended(_));
     world.no_event();
 }
 
@@ -1002,12 +1000,12 @@ fn an_extension_falls_back_to_the_text_once() {
     let long = world.command(Operation::Extend);
     assert!(long.use_eval);
     world.answer(0, &long, failed("NOSCRIPT No matching script."));
-    assert!(matches!(world.event(), Event::ExtendFailed(_)));
+    assert_matches!(world.event(), Event::ExtendFailed(_));
     world.no_command();
     world.set.extend(world.now, lock, ttl(TTL)).unwrap();
     let refused = world.command(Operation::Extend);
     world.answer(0, &refused, failed("OOM command not allowed"));
-    assert!(matches!(world.event(), Event::ExtendFailed(_)));
+    assert_matches!(world.event(), Event::ExtendFailed(_));
     world.no_command();
 }
 
@@ -1089,7 +1087,7 @@ fn hold_many(world: &mut World, count: usize, ttl: Ttl) {
         world.set.acquire(world.now, request).unwrap();
         let command = world.command(Operation::Acquire);
         world.answer_all(&command, &Said::Done);
-        assert!(matches!(world.event(), Event::Acquired(_)));
+        assert_matches!(world.event(), Event::Acquired(_));
     }
 }
 
@@ -1163,7 +1161,7 @@ fn nodes_that_answer_late_get_the_renewals_in_portions() {
     }
     assert_eq!(renewed, 3_000, "each of them once");
     while let Some(event) = world.poll_event() {
-        assert!(matches!(event, Event::Extended(_)), "{event:?}");
+        assert_matches!(event, Event::Extended(_));
     }
 }
 
@@ -1180,7 +1178,7 @@ fn calls_of_extend_do_not_starve_an_automatic_renewal() {
         let lock = world.set.acquire(world.now, request).unwrap();
         let command = world.command(Operation::Acquire);
         world.answer_all(&command, &Said::Done);
-        assert!(matches!(world.event(), Event::Acquired(_)));
+        assert_matches!(world.event(), Event::Acquired(_));
         lock
     };
     let automatic = hold("automatic".to_owned(), true);
@@ -1213,7 +1211,7 @@ fn a_call_of_extend_takes_one_waiting_renewal_along() {
     world.set.extend(world.now, caller, long).unwrap();
     let command = world.command(Operation::Extend);
     world.answer_all(&command, &Said::Done);
-    assert!(matches!(world.event(), Event::Extended(_)));
+    assert_matches!(world.event(), Event::Extended(_));
     hold_many(&mut world, 1_100, long);
     world.set.extend(world.now, caller, long).unwrap();
     while world.now < at(4_000) {
@@ -1225,12 +1223,12 @@ fn a_call_of_extend_takes_one_waiting_renewal_along() {
     world.set.acquire(world.now, request).unwrap();
     let command = world.command(Operation::Acquire);
     world.answer_all(&command, &Said::Done);
-    assert!(matches!(world.event(), Event::Acquired(_)));
+    assert_matches!(world.event(), Event::Acquired(_));
     while world.now < at(5_000) {
         world.run_to(5_000);
         world.no_command();
     }
-    assert!(matches!(world.event(), Event::Lost(_)));
+    assert_matches!(world.event(), Event::Lost(_));
     // the caller's own renewal is pending, so its calls cause one more renewal together
     for expected in [1, 0, 0] {
         world.set.extend(world.now, caller, long).unwrap();
@@ -1461,7 +1459,7 @@ fn a_node_without_an_answer_gets_no_second_renewal() {
     for index in [0, 1] {
         world.answer(index, &first, Said::Done);
     }
-    assert!(matches!(world.event(), Event::Extended(_)));
+    assert_matches!(world.event(), Event::Extended(_));
     world.run_to(700);
     let second = world.command(Operation::Extend);
     assert_eq!(second.to, nodes(&[0, 1]));
@@ -1473,7 +1471,7 @@ fn a_node_without_an_answer_gets_no_second_renewal() {
     world.answer(1, &second, Said::Done);
     world.no_event();
     world.answer(2, &late, Said::Done);
-    assert!(matches!(world.event(), Event::Extended(_)));
+    assert_matches!(world.event(), Event::Extended(_));
 }
 
 #[test]
@@ -1487,7 +1485,7 @@ fn a_renewal_fails_at_once_if_the_node_that_it_waits_for_goes_down() {
     world.answer(1, &second, failed("OOM command not allowed"));
     world.down(2);
     world.answer(2, &first, Said::ConnectionLost);
-    assert!(matches!(world.event(), Event::ExtendFailed(it) if it.failed == nodes(&[1, 2])));
+    assert_matches!(world.event(), Event::ExtendFailed(it) if it.failed == nodes(&[1, 2]));
     world.no_command();
 }
 
@@ -1505,7 +1503,7 @@ fn a_renewal_that_has_failed_is_repeated_on_a_node_that_was_not_free() {
     for index in [0, 1] {
         world.answer(index, &second, failed("OOM command not allowed"));
     }
-    assert!(matches!(world.event(), Event::ExtendFailed(_)));
+    assert_matches!(world.event(), Event::ExtendFailed(_));
     world.answer(2, &first, Said::Done);
     world.run_to(720);
     assert_eq!(world.command(Operation::Extend).to, nodes(&[0, 1, 2]));
@@ -1524,7 +1522,7 @@ fn a_passing_error_is_repeated_although_another_node_is_frozen() {
     let again = world.command(Operation::Extend);
     assert_eq!(again.to, nodes(&[1]));
     world.answer(1, &again, Said::Done);
-    assert!(matches!(world.event(), Event::Extended(_)));
+    assert_matches!(world.event(), Event::Extended(_));
 }
 
 #[test]
@@ -1542,7 +1540,7 @@ fn a_slow_answer_counts_although_another_node_fails_again_and_again() {
         }
     }
     world.answer(2, &renewal, Said::Done);
-    assert!(matches!(world.event(), Event::Extended(_)));
+    assert_matches!(world.event(), Event::Extended(_));
 }
 
 #[test]
@@ -1556,7 +1554,7 @@ fn a_renewal_is_repeated_where_it_has_failed_only() {
     for index in [1, 2] {
         world.answer(index, &renewal, failed("OOM command not allowed"));
     }
-    assert!(matches!(world.event(), Event::ExtendFailed(_)));
+    assert_matches!(world.event(), Event::ExtendFailed(_));
     world.run_to(400);
     let again = world.command(Operation::Extend);
     assert_eq!(again.to, nodes(&[1, 2]));
@@ -1571,7 +1569,7 @@ fn a_renewal_is_repeated_where_it_has_failed_only() {
     world.run_to(700);
     let next = world.command(Operation::Extend);
     world.answer_all(&next, &failed("OOM command not allowed"));
-    assert!(matches!(world.event(), Event::ExtendFailed(it) if it.in_a_row == 1));
+    assert_matches!(world.event(), Event::ExtendFailed(it) if it.in_a_row == 1);
 }
 
 #[test]
@@ -1591,7 +1589,7 @@ fn renewals_alone_leave_the_timeout_of_a_round_for_later() {
     assert!(wire.sent().contains("held"), "the renewal was sent");
     assert_eq!(wire.events(), []);
     wire.to(at(400));
-    assert!(matches!(wire.events()[..], [Event::AcquireFailed(_)]));
+    assert_matches!(wire.events()[..], [Event::AcquireFailed(_)]);
 }
 
 #[test]
@@ -1858,7 +1856,7 @@ fn a_renewal_that_overtakes_a_repair_is_repeated() {
     let again = world.command(Operation::Extend);
     assert_eq!(again.to, nodes(&[2]));
     world.answer(2, &again, Said::Done);
-    assert!(matches!(world.event(), Event::Extended(_)));
+    assert_matches!(world.event(), Event::Extended(_));
 }
 
 /// Node 0 has lost the key. Node 2 shows the other owner in its answer to the repair, or to a renewal that overtakes the repair.

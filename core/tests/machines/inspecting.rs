@@ -1,5 +1,7 @@
 //! Tests `inspect`, which reads who holds a lock.
 
+use core::assert_matches;
+
 use bytes::Bytes;
 use quorlock_core::{
     CommandError, Event, InspectFor, Owner, Problem, Quorum, RequestError, StoredLock,
@@ -148,7 +150,7 @@ fn a_client_that_closes_answers_what_is_pending() {
         .unwrap();
     world.set.close(world.now, at(10));
     assert_eq!(inspected(&mut world).holder(), Holder::Unknown);
-    assert!(matches!(world.event(), Event::Closed(_)));
+    assert_matches!(world.event(), Event::Closed(_));
     let late = world.set.inspect(world.now, "key", InspectFor::Holder, 0);
     assert_eq!(late, Err(RequestError::Closed));
 }

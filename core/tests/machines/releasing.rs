@@ -1,5 +1,7 @@
 //! Tests releases, and handovers to another waiter or client.
 
+use core::assert_matches;
+
 use bytes::BytesMut;
 use quorlock_core::commands::{Instruction, Operation, ServerInfo};
 use quorlock_core::event::{AcquireFailure, Closed, Verdict};
@@ -108,7 +110,7 @@ fn the_caller_waits_for_a_mark_for_ten_seconds_at_most() {
     world.no_event();
     world.run_to(10_000);
     let verdict = released(world.event()).verdict;
-    assert!(matches!(verdict, Verdict::Unverified { .. }), "{verdict:?}");
+    assert_matches!(verdict, Verdict::Unverified { .. });
 }
 
 #[test]
@@ -142,7 +144,7 @@ fn a_release_says_that_the_lock_was_lost_before() {
     let lock = world.hold();
     world.first_renewal();
     world.run_to(VALIDITY);
-    assert!(matches!(world.event(), Event::Lost(_)));
+    assert_matches!(world.event(), Event::Lost(_));
     world.set.release(world.now, lock).unwrap();
     let release = world.command(Operation::Release);
     world.answer(0, &release, Said::Done);
@@ -155,7 +157,7 @@ fn a_release_at_the_end_of_validity_tells_the_loss_first() {
     let lock = world.hold();
     world.now = at(VALIDITY);
     world.set.release(world.now, lock).unwrap();
-    assert!(matches!(world.event(), Event::Lost(_)));
+    assert_matches!(world.event(), Event::Lost(_));
     let release = world.command(Operation::Release);
     world.answer(0, &release, Said::HeldByOther(None));
     assert_eq!(released(world.event()).verdict, Verdict::ExpiredEarlier);
@@ -174,7 +176,7 @@ fn an_expired_lock_is_not_extended_detached_or_verified() {
         let lock = world.hold();
         world.now = at(VALIDITY);
         call(&mut world, lock);
-        assert!(matches!(world.event(), Event::Lost(_)));
+        assert_matches!(world.event(), Event::Lost(_));
         world.set.close(world.now, Instant::NEVER);
         let release = world.command(Operation::Release);
         world.answer(0, &release, Said::Done);
@@ -426,7 +428,7 @@ fn a_closed_client_stays_silent() {
     let mut world = waiting(1);
     world.set.close(world.now, at(500));
     assert_eq!(failure(world.event()).reason, AcquireFailure::Closed);
-    assert!(matches!(world.event(), Event::Closed(_)));
+    assert_matches!(world.event(), Event::Closed(_));
     world.set.close(world.now, at(500));
     let refused = world.set.unlock(world.now, "key", other_owner());
     assert_eq!(refused, Err(RequestError::Closed));
@@ -547,10 +549,7 @@ fn no_event_follows_closed() {
         .iter()
         .filter(|event| matches!(event, Event::Released(_)));
     assert_eq!(released.count(), 3);
-    assert!(
-        matches!(events.last(), Some(Event::Closed(_))),
-        "{events:?}"
-    );
+    assert_matches!(events.last(), Some(Event::Closed(_)), "{events:?}");
     world.ready(0);
     world.no_command();
     assert_eq!(world.poll_event(), None);
@@ -586,7 +585,7 @@ fn a_node_that_can_not_mark_a_job_as_done_releases_its_lock() {
     world.answer(0, &release, Said::Done);
     // the caller must learn that there is no mark
     let verdict = released(world.event()).verdict;
-    assert!(matches!(verdict, Verdict::Unverified { .. }), "{verdict:?}");
+    assert_matches!(verdict, Verdict::Unverified { .. });
 }
 
 #[test]
@@ -1184,7 +1183,7 @@ fn after_a_failed_handover_release_and_acquire_are_sent_alone() {
         let command = hand_over(&mut world, first);
         world.answer(0, &command, failed(text));
         if !use_eval {
-            assert!(matches!(world.event(), Event::AcquireFailed(failed) if failed.lock == second));
+            assert_matches!(world.event(), Event::AcquireFailed(failed) if failed.lock == second);
         }
         let release = world.command(Operation::Release);
         assert_eq!(Some(release.owner), command.from);
@@ -1362,10 +1361,7 @@ fn a_waiter_behind_an_adoption_does_not_report_an_outage() {
     world.answer(1, &command, both(Said::Missing, held(900)));
     world.set.handle_timeout(at(1));
     let reason = failure(world.event()).reason;
-    assert!(
-        matches!(reason, AcquireFailure::Contended { .. }),
-        "{reason:?}"
-    );
+    assert_matches!(reason, AcquireFailure::Contended { .. });
 }
 
 fn other_owner() -> Owner {
@@ -1447,10 +1443,7 @@ fn an_adoption_outlasts_only_the_key_of_its_own_lost_round() {
     let second = world.command(Operation::HandOver);
     world.answer_all(&second, &taken);
     let reason = failure(world.event()).reason;
-    assert!(
-        matches!(reason, AcquireFailure::Contended { .. }),
-        "{reason:?}"
-    );
+    assert_matches!(reason, AcquireFailure::Contended { .. });
 }
 
 /// The node that is up is no quorum, so the client does not ask it.
@@ -1511,10 +1504,7 @@ fn an_adoption_learns_from_a_far_node_that_its_ticket_was_used() {
         world.poll_event()
     });
     let reason = failure(failed.expect("an error")).reason;
-    assert!(
-        matches!(reason, AcquireFailure::Contended { .. }),
-        "{reason:?}"
-    );
+    assert_matches!(reason, AcquireFailure::Contended { .. });
 }
 
 /// The other worker has the second node, and needs the first one.
@@ -1559,10 +1549,7 @@ fn an_adoption_waits_for_the_answer_that_decides_its_error() {
         world.no_event();
         world.answer(1, &command, missing());
         let reason = failure(world.event()).reason;
-        assert!(
-            matches!(reason, AcquireFailure::Contended { .. }),
-            "{reason:?}"
-        );
+        assert_matches!(reason, AcquireFailure::Contended { .. });
     }
 }
 
@@ -1630,10 +1617,10 @@ fn a_lock_adopted_by_a_lost_round_can_be_adopted_again() {
     assert_eq!(again.from, Some(other));
     // another client has it on all nodes now
     world.answer_all(&again, &both(Said::HeldByOther(None), held(TTL)));
-    assert!(matches!(
+    assert_matches!(
         failure(world.event()).reason,
         quorlock_core::event::AcquireFailure::Contended { .. }
-    ));
+    );
     // it had not answered when the round was lost
     assert_eq!(world.command(Operation::HandOver).to, nodes(&[2]));
     world.no_command();
@@ -1761,7 +1748,7 @@ fn an_adopting_client_waits_for_no_message() {
     world.run_to(10);
     let again = world.command(Operation::HandOver);
     world.answer_all(&again, &both(Said::Done, Said::Done));
-    assert!(matches!(world.event(), Event::Acquired(_)));
+    assert_matches!(world.event(), Event::Acquired(_));
 }
 
 /// Another client that has tried the same key may have raised its counter.
@@ -1875,7 +1862,7 @@ fn a_first_connection_has_no_predecessor_to_clean_up_after() {
     world.ready_with(0, cannot_kill());
     let acquire = world.command(Operation::Acquire);
     world.answer(0, &acquire, Said::Done);
-    assert!(matches!(world.event(), Event::Acquired(_)));
+    assert_matches!(world.event(), Event::Acquired(_));
     releases_once(&mut world, lock);
 }
 
@@ -1976,7 +1963,7 @@ fn closing_names_a_node_that_got_the_key_later_and_may_not_delete_it() {
         } else {
             world.answer(2, &renewal, Said::Done);
         }
-        assert!(matches!(world.event(), Event::Extended(_)));
+        assert_matches!(world.event(), Event::Extended(_));
         world.set.cancel(world.now, lock);
         let release = world.command(Operation::Release);
         world.answer(0, &release, Said::Done);

@@ -1,5 +1,6 @@
 //! Tests grants that count only if enough replicas have the lock.
 
+use core::assert_matches;
 use core::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -66,7 +67,7 @@ fn held_by_both(wire: &mut Wire) -> LockId {
     let lock = attempt(wire);
     wire.sent();
     wire.receive(&[DONE, ":1\r\n"].concat());
-    assert!(matches!(wire.events()[..], [Event::Acquired(_)]));
+    assert_matches!(wire.events()[..], [Event::Acquired(_)]);
     lock
 }
 
@@ -92,7 +93,7 @@ fn wait_is_written_together_with_its_command() {
         "granted before the replica has confirmed"
     );
     wire.receive(":1\r\n");
-    assert!(matches!(wire.events()[..], [Event::Acquired(_)]));
+    assert_matches!(wire.events()[..], [Event::Acquired(_)]);
 }
 
 /// Five locks are requested at once. Two are confirmed. The node has granted the others, and owes the answer to their `WAIT`.
@@ -147,7 +148,7 @@ fn answers_cut_anywhere_are_read_alike() {
         wire.receive(&replies[..cut]);
         assert_eq!(wire.events(), [], "{cut}");
         wire.receive(&replies[cut..]);
-        assert!(matches!(wire.events()[..], [Event::Acquired(_)]), "{cut}");
+        assert_matches!(wire.events()[..], [Event::Acquired(_)], "{cut}");
     }
 }
 
@@ -184,7 +185,7 @@ fn a_refusal_is_told_at_once_and_its_count_is_dropped() {
     wire.sent();
     wire.receive(HELD);
     let failed = failure(wire.events().remove(0));
-    assert!(matches!(failed.reason, AcquireFailure::Contended { .. }));
+    assert_matches!(failed.reason, AcquireFailure::Contended { .. });
     // the replies to the next command follow
     attempt(&mut wire);
     wire.receive(&[":1\r\n", DONE].concat());
@@ -202,10 +203,7 @@ fn a_connection_that_ends_between_the_two_answers_leaves_a_release() {
             attempt(&mut wire);
             wire.receive(received);
             wire.break_off("reset");
-            assert!(matches!(
-                wire.events()[..],
-                [Event::Node(_), Event::AcquireFailed(_)]
-            ));
+            assert_matches!(wire.events()[..], [Event::Node(_), Event::AcquireFailed(_)]);
             wire.to(at(100));
             wire.connect();
             wire.sent();
@@ -224,7 +222,7 @@ fn an_invalid_replica_count_ends_the_connection() {
         attempt(&mut wire);
         wire.receive(&[DONE, count].concat());
         let problem = wire.client.problem(wire.now, node(0));
-        assert!(matches!(problem, Some(Problem::Disconnected(_))), "{count}");
+        assert_matches!(problem, Some(Problem::Disconnected(_)), "{count}");
     }
 }
 
@@ -265,7 +263,7 @@ fn a_lock_is_handed_over_when_the_replica_has_it() {
         wire.receive(&["*4\r\n:1\r\n:0\r\n:1\r\n:1\r\n", count].concat());
         let events = wire.events();
         // the release does not depend on it
-        assert!(matches!(events[0], Event::Released(_)), "{events:?}");
+        assert_matches!(events[0], Event::Released(_), "{events:?}");
         let next = matches!(events.get(1), Some(Event::Acquired(_)));
         assert_eq!(next, granted, "{events:?}");
         assert_eq!(wire.sent().contains(script::RELEASE.sha), !granted);
@@ -281,7 +279,7 @@ fn wait_follows_a_script_that_is_sent_again() {
     let sent = wire.sent();
     assert!(sent.contains("EVAL\r\n") && sent.ends_with(WAIT), "{sent}");
     wire.receive(&[":0\r\n", DONE, ":1\r\n"].concat());
-    assert!(matches!(wire.events()[..], [Event::Acquired(_)]));
+    assert_matches!(wire.events()[..], [Event::Acquired(_)]);
 }
 
 #[test]
@@ -319,7 +317,7 @@ fn wait_follows_a_redirected_command() {
     world.receive("a", &["+OK\r\n", DONE].concat());
     assert_eq!(world.events(), []);
     world.receive("a", ":1\r\n");
-    assert!(matches!(world.events()[..], [Event::Acquired(_)]));
+    assert_matches!(world.events()[..], [Event::Acquired(_)]);
 }
 
 fn short() -> Said {
@@ -348,7 +346,7 @@ fn a_lost_round_is_released_on_a_node_with_too_few_replicas() {
     world.answer(1, &command, held(500));
     world.answer(2, &command, short());
     let failed = failure(world.event());
-    assert!(matches!(failed.reason, AcquireFailure::Contended { .. }));
+    assert_matches!(failed.reason, AcquireFailure::Contended { .. });
     assert_eq!(world.command(Operation::Release).to, nodes(&[0, 2]));
 }
 
@@ -472,10 +470,7 @@ fn waitaof_follows_grants_only() {
     assert!(!sent.contains("WAITAOF"), "{sent}");
     wire.receive(&[DONE, HELD].concat());
     let refused = wire.events();
-    assert!(
-        matches!(refused[..], [Event::AcquireFailed(_)]),
-        "{refused:?}"
-    );
+    assert_matches!(refused[..], [Event::AcquireFailed(_)], "{refused:?}");
     assert_eq!(wire.sent(), WAITAOF);
     // the node executes the third acquire before that question
     wire.receive(DONE);
@@ -661,8 +656,9 @@ fn missing_replicas_are_reported_even_if_each_answer_is_late() {
         }
         world.set.handle_timeout(at(TTL));
         let problems = failure(world.event()).problems;
-        assert!(
-            matches!(problems[..], [(_, Problem::TooFewReplicas { .. })]),
+        assert_matches!(
+            problems[..],
+            [(_, Problem::TooFewReplicas { .. })],
             "{problems:?}"
         );
     }
@@ -768,7 +764,7 @@ fn a_split_vote_waits_for_replicas_for_at_most_half_of_the_round() {
 #[track_caller]
 fn assert_unverified(world: &mut World, unknown: &[usize]) {
     let it = released(world.event());
-    assert!(matches!(it.verdict, Verdict::Unverified { .. }), "{it:?}");
+    assert_matches!(it.verdict, Verdict::Unverified { .. }, "{it:?}");
     assert_eq!(it.report.unknown, nodes(unknown));
     assert!(
         it.report

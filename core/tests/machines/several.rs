@@ -1,5 +1,7 @@
 //! Tests locks of several keys: each node grants all keys or none.
 
+use core::assert_matches;
+
 use quorlock_core::commands::{Locks, Operation};
 use quorlock_core::event::{AcquireFailure, Verdict};
 use quorlock_core::server::HashSlot;
@@ -52,7 +54,7 @@ fn held_extended_and_released_as_one() {
     let extend = world.command(Operation::Extend);
     assert_eq!(extend.keys, acquire.keys);
     world.answer_all(&extend, &Said::Done);
-    assert!(matches!(world.event(), Event::Extended(_)));
+    assert_matches!(world.event(), Event::Extended(_));
     world.set.release(world.now, lock).unwrap();
     let release = world.command(Operation::Release);
     world.answer_all(&release, &Said::Done);
@@ -526,7 +528,7 @@ fn a_latch_waiter_reports_the_holder_at_its_deadline() {
         world.now = at(deadline);
         world.set.handle_timeout(world.now);
         let reason = failure(world.event()).reason;
-        assert!(matches!(reason, AcquireFailure::Contended { .. }));
+        assert_matches!(reason, AcquireFailure::Contended { .. });
     }
 }
 
@@ -550,9 +552,10 @@ fn a_latch_waiter_reports_the_holder_and_not_its_own_last_round() {
             world.set.handle_timeout(world.now);
         }
         let reason = failure(world.event()).reason;
-        assert!(
-            matches!(reason, AcquireFailure::Contended { free_in } if free_in > Some(millis(600))),
-            "{others:?}: {reason:?}"
+        assert_matches!(
+            reason,
+            AcquireFailure::Contended { free_in } if free_in > Some(millis(600)),
+            "{others:?}"
         );
     }
 }

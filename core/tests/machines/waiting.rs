@@ -1,5 +1,6 @@
 //! Tests waiting: messages about releases, and the queue inside one client.
 
+use core::assert_matches;
 use core::time::Duration;
 
 use bytes::BytesMut;
@@ -333,7 +334,7 @@ fn a_waiter_is_not_woken_by_its_own_release() {
     world.set.release(world.now, lock).unwrap();
     let release = world.command(Operation::Release);
     world.answer(0, &release, Said::Done);
-    assert!(matches!(world.event(), Event::Released(_)));
+    assert_matches!(world.event(), Event::Released(_));
     free(&mut world, 0);
     assert!(!asks_by(&mut world, 8), "eight rounds of 1 ms");
     assert!(asks_by(&mut world, 18));
@@ -351,7 +352,7 @@ fn hold_until(world: &mut World, until: u64) {
         assert_ne!(command.operation(), Operation::HandOver);
         world.answer(0, &command, Said::Done);
     }
-    assert!(matches!(world.event(), Event::Released(_)));
+    assert_matches!(world.event(), Event::Released(_));
 }
 
 /// A client that has waited for another one, and now asks for the free lock. Its subscription ends after 150 ms.
@@ -403,7 +404,7 @@ fn the_time_behind_a_lock_of_the_same_client_is_part_of_its_turn() {
     world.set.release(world.now, lock).unwrap();
     let handover = world.command(Operation::HandOver);
     world.answer(0, &handover, both(Said::Done, held(TTL)));
-    assert!(matches!(world.event(), Event::Released(_)));
+    assert_matches!(world.event(), Event::Released(_));
     free(&mut world, 0);
     hold_until(&mut world, 120);
     world.acquire(Wait::Forever);
@@ -598,10 +599,7 @@ fn a_waiter_that_is_skipped_fails_for_the_reason_of_the_one_before_it() {
     }
     let last = last.unwrap();
     assert_eq!(last.lock, second);
-    assert!(
-        matches!(last.reason, AcquireFailure::Contended { .. }),
-        "{last:?}"
-    );
+    assert_matches!(last.reason, AcquireFailure::Contended { .. }, "{last:?}");
 }
 
 /// Only an adoption takes this answer for a missing key.
@@ -799,7 +797,7 @@ fn a_subscription_outlasts_its_waiter_for_a_while() {
     world.set.release(world.now, lock).unwrap();
     let release = world.command(Operation::Release);
     world.answer(0, &release, Said::Done);
-    assert!(matches!(world.event(), Event::Released(_)));
+    assert_matches!(world.event(), Event::Released(_));
     // a waiter within this time needs no new subscription
     world.run_to(5_000);
     let lock = world.acquire(Wait::Forever);
@@ -1138,7 +1136,7 @@ fn closing_ends_the_queue_without_another_acquire() {
     let command = world.command(Operation::Release);
     world.answer_all(&command, &Said::Done);
     assert_eq!(crate::support::released(world.event()).lock, first);
-    assert!(matches!(world.event(), Event::Closed(_)));
+    assert_matches!(world.event(), Event::Closed(_));
     world.no_command();
 }
 

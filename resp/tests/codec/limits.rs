@@ -1,5 +1,7 @@
 //! All limits: one below, exactly at the limit, and one above.
 
+use core::assert_matches;
+
 use quorlock_resp::DecodeErrorKind::{BulkLimit, DepthLimit, ElementLimit, FrameLimit, LineLimit};
 use quorlock_resp::{DecodeLimits, Decoder};
 
@@ -156,7 +158,7 @@ fn frames() {
         accepts_within(limits(stream.len()), stream);
         let (frames, end) = verdict_within(limits(stream.len() - 1), stream.as_bytes());
         assert_eq!(frames, Vec::<String>::new());
-        assert!(matches!(end, End::Error(FrameLimit, _)), "{stream} {end:?}");
+        assert_matches!(end, End::Error(FrameLimit, _), "{stream}");
     }
     rejects_within(limits(12), "*2\r\n:1\r\n$1\r\n", FrameLimit, 8);
 }

@@ -1,5 +1,6 @@
 //! A small blocking RESP client. Tests use it to look at servers without the product.
 
+use core::assert_matches;
 use core::net::SocketAddr;
 use core::ops::Range;
 use core::time::Duration;
@@ -88,8 +89,9 @@ impl Connection {
     /// Panics with any other reply.
     pub fn order<A: AsRef<[u8]>>(&mut self, arguments: &[A]) {
         let reply = self.call(arguments);
-        assert!(
-            matches!(reply.value(), Value::Simple(b"OK")),
+        assert_matches!(
+            reply.value(),
+            Value::Simple(b"OK"),
             "the reply to {:?} was {:?}",
             String::from_utf8_lossy(arguments[0].as_ref()),
             reply.value()

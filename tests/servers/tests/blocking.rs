@@ -7,6 +7,7 @@
     reason = "tests"
 )]
 
+use core::assert_matches;
 use core::cell::Cell;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
@@ -54,12 +55,13 @@ fn a_lock_of_several_keys_is_extended_and_keeps_another_client_out() {
     let guard = request.acquire_within(long).unwrap();
     assert!(guard.extend(long).unwrap() > Instant::now() + long / 2);
     let status = other.inspect("b").unwrap();
-    assert!(
-        matches!(status.holder, Holder::Held { left, .. } if left > Some(long / 2)),
+    assert_matches!(
+        status.holder,
+        Holder::Held { left, .. } if left > Some(long / 2),
         "{status:?}"
     );
     let error = other.lock("b").try_acquire().unwrap_err();
-    assert!(matches!(error, AcquireError::Contended { .. }), "{error}");
+    assert_matches!(error, AcquireError::Contended { .. }, "{error}");
     guard.release();
     other.lock("b").acquire_within(long).unwrap().release();
     holder.close(long);
@@ -111,7 +113,7 @@ fn a_ticket_is_adopted_once() {
     let adopted = worker.adopt(&ticket).unwrap();
     assert!(adopted.is_held() && adopted.token() > token);
     let again = web.adopt(&ticket).unwrap_err();
-    assert!(matches!(again, AcquireError::Contended { .. }), "{again}");
+    assert_matches!(again, AcquireError::Contended { .. }, "{again}");
     adopted.release();
     close(&worker, &fleet);
 }
@@ -129,7 +131,7 @@ fn a_job_that_failed_or_lost_its_lock_is_not_done() {
         lose(&client, guard);
         Ok::<_, u8>(2)
     });
-    assert!(matches!(lost, Err(RunError::Lost(_))), "{lost:?}");
+    assert_matches!(lost, Err(RunError::Lost(_)));
     assert_eq!(job().run(|_| Ok::<_, u8>(3)).unwrap(), JobRun::Done(3));
     let JobRun::DoneElsewhere(again) = job().run(|_| Ok::<_, u8>(4)).unwrap() else {
         panic!("it ran twice")
@@ -166,12 +168,12 @@ fn a_loss_that_only_the_release_shows_fails_work_but_ends_a_leader() {
     let client = client(&fleet);
     let unlock = |guard: &BlockingGuard| drop(client.unlock(guard.key()).unwrap());
     let run = client.lock("key").run(unlock);
-    assert!(matches!(run, Err(RunError::Lost(_))), "{run:?}");
+    assert_matches!(run, Err(RunError::Lost(_)));
     let job = client.job("report").run(|guard| {
         unlock(guard);
         Err::<(), _>(())
     });
-    assert!(matches!(job, Err(RunError::Lost(_))), "{job:?}");
+    assert_matches!(job, Err(RunError::Lost(_)));
     let mut terms = 0;
     let led = client.lead("scheduler", |guard| {
         terms += 1;
@@ -266,7 +268,7 @@ fn work_fails_if_its_lease_has_ended() {
         fleet[0].pause();
         guard.lost_within(Duration::from_secs(20))
     });
-    assert!(matches!(run, Err(RunError::Lost(_))), "{run:?}");
+    assert_matches!(run, Err(RunError::Lost(_)));
 }
 
 #[test]
@@ -279,7 +281,7 @@ fn jobs_and_permits_keep_their_settings() {
         .ttl(lease);
     let run = || job.clone().run(|it| Ok::<_, u8>(it.ttl())).unwrap();
     assert_eq!(run(), JobRun::Done(lease));
-    assert!(matches!(run(), JobRun::DoneElsewhere(it) if it > Duration::from_secs(50)));
+    assert_matches!(run(), JobRun::DoneElsewhere(it) if it > Duration::from_secs(50));
     let permit = client.semaphore("gpu", 1).ttl(lease).acquire().unwrap();
     assert_eq!(permit.ttl(), lease);
 }

@@ -8,6 +8,7 @@
     reason = "a test that can't go on fails with the words at hand"
 )]
 
+use core::assert_matches;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -327,7 +328,7 @@ fn a_job_is_marked_while_its_slot_moves(plain: &Options) {
         assert_eq!(keys(&cluster[from]), [key(0)]);
     });
     let holder = smol::block_on(client.inspect(key(0))).unwrap().holder;
-    assert!(matches!(holder, Holder::Done(_)), "{holder:?}");
+    assert_matches!(holder, Holder::Done(_));
 }
 
 /// A fair lock, a lock of two keys and the mark of a job move in one step. The waiters keep their order.
@@ -361,7 +362,7 @@ fn holders_and_waiters_follow_a_slot(plain: &Options) {
         assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
     });
     let job = smol::block_on(holder.inspect(key(3))).unwrap().holder;
-    assert!(matches!(job, Holder::Done(_)), "{job:?}");
+    assert_matches!(job, Holder::Done(_));
 }
 
 /// Keys of one slot.

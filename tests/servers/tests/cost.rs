@@ -10,6 +10,7 @@
     reason = "a test that can't go on fails with the words at hand"
 )]
 
+use core::assert_matches;
 use core::time::Duration;
 use std::io::Write as _;
 
@@ -231,8 +232,9 @@ impl Granting {
             answer(&mut this.client, this.now, *conn, told.as_bytes());
         }
         for conn in &this.conns {
-            assert!(
-                matches!(this.client.poll(), Output::Event(Event::Node(_))),
+            assert_matches!(
+                this.client.poll(),
+                Output::Event(Event::Node(_)),
                 "{} is ready",
                 conn.node()
             );
@@ -272,10 +274,7 @@ impl Granting {
         let lock = self.acquire(key);
         self.client.release(self.now, lock).unwrap();
         self.answer(RELEASED);
-        assert!(matches!(
-            self.client.poll(),
-            Output::Event(Event::Released(_))
-        ));
+        assert_matches!(self.client.poll(), Output::Event(Event::Released(_)));
     }
 }
 

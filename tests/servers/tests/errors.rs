@@ -8,6 +8,7 @@
     reason = "a test that can't go on fails with the words at hand"
 )]
 
+use core::assert_matches;
 use core::time::Duration;
 use std::fs;
 use std::thread;
@@ -180,10 +181,10 @@ impl<'a> Trouble<'a> {
         let error = error.expect_err("the node errs");
         let took = start.elapsed();
         if self.kind == ErrorKind::Permanent {
-            assert!(matches!(error, AcquireError::Rejected { .. }), "{error}");
+            assert_matches!(error, AcquireError::Rejected { .. }, "{error}");
             assert!(took < Duration::from_secs(2), "told after {took:?}");
         } else {
-            assert!(matches!(error, AcquireError::Unreachable { .. }), "{error}");
+            assert_matches!(error, AcquireError::Unreachable { .. }, "{error}");
             assert!(took >= wait, "told after {took:?}");
         }
         let (name, problem) = &error.refusal().expect("an answer of the node").problems[0];
@@ -551,10 +552,7 @@ fn a_forgotten_script_is_sent_again(plain: &Options) {
         let guard = client.lock(KEY).try_acquire().await.unwrap();
         assert!(has_lock(&server));
         let refused = client.lock(KEY).try_acquire().await.unwrap_err();
-        assert!(
-            matches!(refused, AcquireError::Contended { .. }),
-            "{refused}"
-        );
+        assert_matches!(refused, AcquireError::Contended { .. }, "{refused}");
         let released = guard.release().await;
         assert_eq!(released.verdict, Verdict::Verified, "{released}");
     });

@@ -6,6 +6,7 @@
     reason = "tests"
 )]
 
+use core::assert_matches;
 use core::time::Duration;
 use std::ffi::OsStr;
 use std::fs;
@@ -483,9 +484,9 @@ fn a_request_fails_if_its_key_was_deleted_or_its_file_is_damaged() {
     replica.kill().unwrap();
     replica.wait().unwrap();
     // 503 would invite the caller to repeat a change that was made
-    assert!(matches!(answer, Some((500, _))), "{answer:?}");
+    assert_matches!(answer, Some((500, _)));
     assert_eq!(fs::read_to_string(file).unwrap(), "8");
-    assert!(matches!(refused, Some((500, _))), "{refused:?}");
+    assert_matches!(refused, Some((500, _)));
     assert_eq!(fs::read_to_string(damaged).unwrap(), "seven");
 }
 
@@ -519,7 +520,7 @@ fn two_replicas_lose_no_request_and_leave_no_key() {
         for request in 0..50 {
             let path = format!("/accounts/{}", (caller + request) % 10);
             let answer = ask(ports[request % 2], "POST", &path);
-            assert!(matches!(answer, Some((200, _))), "{answer:?}");
+            assert_matches!(answer, Some((200, _)));
         }
     });
     for account in 0..10 {
@@ -538,5 +539,5 @@ fn two_replicas_lose_no_request_and_leave_no_key() {
     for server in &servers {
         assert_eq!(keys(server), Vec::<String>::new());
     }
-    assert!(matches!(alias, Some((400, _))), "{alias:?}");
+    assert_matches!(alias, Some((400, _)));
 }

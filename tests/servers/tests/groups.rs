@@ -6,6 +6,7 @@
     reason = "tests"
 )]
 
+use core::assert_matches;
 use core::time::Duration;
 use std::thread;
 use std::time::Instant;
@@ -124,6 +125,6 @@ fn a_request_that_waits_for_one_part_ends_if_the_client_of_another_is_closed() {
             block_on(eu.close(Duration::from_secs(1)));
         });
         let refused = block_on(both.acquire_within(Duration::from_secs(10))).unwrap_err();
-        assert!(matches!(refused, AcquireError::Closed), "{refused}");
+        assert_matches!(refused, AcquireError::Closed, "{refused}");
     });
 }

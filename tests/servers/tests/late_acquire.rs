@@ -7,6 +7,7 @@
     reason = "tests"
 )]
 
+use core::assert_matches;
 use core::time::Duration;
 
 use bytes::BytesMut;
@@ -110,7 +111,7 @@ fn a_late_acquire_does_not_shorten_an_extended_lease() {
     // nodes 0 and 1 grant the lock; the connection to node 2 breaks, and its bytes stay in the network
     let lock = first.acquire(at(0), request()).unwrap();
     let late = carry(&mut first, &mut nodes, &[0, 1], 0);
-    assert!(matches!(first.poll(), NextStep::Event(Event::Acquired(_))));
+    assert_matches!(first.poll(), NextStep::Event(Event::Acquired(_)));
     first.handle_node(at(1), id(2), cut());
     first.handle_answer(
         at(1),

@@ -5,6 +5,7 @@
     reason = "tests fail by panicking"
 )]
 
+use core::assert_matches;
 use core::cell::Cell;
 use core::sync::atomic::{AtomicU32, Ordering};
 use core::time::Duration;
@@ -73,8 +74,9 @@ fn a_node_that_refuses_all_locks_is_reported_once() {
     let lines = lines_with(&["WARN", &fleet[1].address().to_string(), "OOM"]);
     assert_eq!(lines.len(), 1, "{lines:?}");
     let warnings: Vec<_> = client.nodes().into_iter().map(|it| it.warning).collect();
-    assert!(
-        matches!(warnings[..], [None, Some(Warning::Refuses(_)), None]),
+    assert_matches!(
+        warnings[..],
+        [None, Some(Warning::Refuses(_)), None],
         "{warnings:?}"
     );
 }
@@ -87,7 +89,7 @@ fn a_single_node_that_refuses_all_locks_is_reported_too() {
     let client = logging_client(fleet.urls());
     block_on(client.lock("key").acquire_within(Duration::from_secs(1))).unwrap_err();
     let warning = client.nodes().remove(0).warning;
-    assert!(matches!(warning, Some(Warning::Refuses(_))), "{warning:?}");
+    assert_matches!(warning, Some(Warning::Refuses(_)));
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! A program uses `commands::Locks` with its own Redis client, as the documentation of `Locks` describes it.
 #![allow(clippy::panic, clippy::unwrap_used, missing_docs, reason = "tests")]
 
+use core::assert_matches;
+
 use bytes::BytesMut;
 use quorlock_core::commands::{
     ClockSample, Command, Locks, NextStep, NodeState, Operation, TimedAnswer,
@@ -157,6 +159,6 @@ fn a_release_wakes_another_program_whose_token_is_higher() {
     waiter.ask();
     assert_eq!(waiter.run(), None);
     holder.locks.release(NOW, first.lock).unwrap();
-    assert!(matches!(holder.run(), Some(Event::Released(it)) if it.verdict == Verdict::Verified));
+    assert_matches!(holder.run(), Some(Event::Released(it)) if it.verdict == Verdict::Verified);
     assert!(waiter.grant().token.unwrap() > first.token.unwrap());
 }

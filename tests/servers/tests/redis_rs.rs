@@ -1,6 +1,7 @@
 //! Runs the conformance suite over connections of redis-rs. All clients of a test share one connection to each server.
 #![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
+use core::assert_matches;
 use core::cell::Cell;
 use core::future::poll_fn;
 use core::net::SocketAddr;
@@ -183,7 +184,7 @@ async fn restart_behind_a_shared_connection(protocol: &str) {
         .is_err()
     {}
     let error = client.lock("k").try_acquire().await.unwrap_err();
-    assert!(matches!(error, AcquireError::Unreachable { .. }), "{error}");
+    assert_matches!(error, AcquireError::Unreachable { .. }, "{error}");
 }
 
 #[test]

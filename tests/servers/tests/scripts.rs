@@ -7,6 +7,7 @@
     reason = "a test that can't go on fails with the words at hand"
 )]
 
+use core::assert_matches;
 use core::time::Duration;
 
 use quorlock_core::server::script::{ACQUIRE_FAIR, HANDOVER, RELEASE, RELEASE_FAIR, Script};
@@ -341,9 +342,9 @@ fn a_user_without_scripts_is_told_what_to_allow(plain: &Options) {
     );
     let request = client.lock("job").acquire_within(PATIENCE);
     let error = smol::block_on(request).unwrap_err();
-    assert!(matches!(error, AcquireError::Rejected { .. }), "{error}");
+    assert_matches!(error, AcquireError::Rejected { .. }, "{error}");
     let (_, problem) = &error.refusal().unwrap().problems[0];
-    assert!(matches!(problem, Problem::NeedsScripts(_)), "{problem:?}");
+    assert_matches!(problem, Problem::NeedsScripts(_));
     assert!(
         error.to_string().contains("allow EVAL and EVALSHA"),
         "{error}"

@@ -7,6 +7,7 @@
     reason = "a test that can't go on fails with the words at hand"
 )]
 
+use core::assert_matches;
 use core::time::Duration;
 use std::thread;
 
@@ -103,7 +104,7 @@ fn a_held_key_leaves_the_other_keys_free(plain: &Options) {
         let lock = both.lock_all(["a", "b"]);
         let refused = lock.acquire_within(Duration::from_millis(300)).await;
         let error = refused.unwrap_err();
-        assert!(matches!(error, AcquireError::Contended { .. }), "{error}");
+        assert_matches!(error, AcquireError::Contended { .. }, "{error}");
         assert!(
             error.to_string().starts_with("lock `a` + `b` not"),
             "{error}"

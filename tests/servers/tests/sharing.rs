@@ -7,6 +7,7 @@
     reason = "tests"
 )]
 
+use core::assert_matches;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
 use std::sync::Arc;
@@ -116,7 +117,7 @@ fn a_waiting_host_starts_after_the_holder_of_a_deleted_key_was_told() {
         let turn = scope.spawn(|| block_on(job.acquire_within(Duration::from_mins(1))));
         thread::sleep(Duration::from_millis(800));
         Connection::to(&fleet[0]).call(&["DEL", "job"]);
-        assert!(matches!(turn.join().unwrap(), Ok(JobTurn::Mine(_))));
+        assert_matches!(turn.join().unwrap(), Ok(JobTurn::Mine(_)));
         assert!(!holder.is_held());
     });
 }
@@ -247,10 +248,7 @@ fn a_ticket_is_not_reported_as_used_if_a_silent_node_may_have_it() {
     let worker = client(&fleet);
     let adoption = worker.lock("job").ticket(&ticket);
     let refused = block_on(adoption.acquire_within(Duration::from_millis(500))).unwrap_err();
-    assert!(
-        matches!(refused, AcquireError::Unreachable { .. }),
-        "{refused}"
-    );
+    assert_matches!(refused, AcquireError::Unreachable { .. }, "{refused}");
     assert!(!refused.to_string().contains("another owner"), "{refused}");
     fleet[0].resume();
     let _adopted = block_on(worker.adopt(&ticket)).unwrap();
@@ -288,7 +286,7 @@ fn a_new_client_inspects_and_unlocks_on_all_nodes() {
     let holder = block_on(client(&fleet).lock("job").acquire()).unwrap();
     wait_for_all_nodes(&fleet, &holder);
     let found = block_on(client(&fleet).inspect("job")).unwrap();
-    assert!(matches!(found.holder, Holder::Held { .. }), "{found:?}");
+    assert_matches!(found.holder, Holder::Held { .. }, "{found:?}");
     let (operator, _proxy) = client_with_a_far_node(&fleet, 20);
     assert_eq!(
         block_on(operator.unlock("job")).unwrap().holder,
@@ -310,7 +308,7 @@ fn a_holder_that_came_after_the_inspection_is_not_unlocked() {
         first.release().await;
         let second = client.lock("job").acquire().await.unwrap();
         let status = client.unlock_owners("job", &found).await.unwrap();
-        assert!(matches!(status.holder, Holder::Held { .. }), "{status:?}");
+        assert_matches!(status.holder, Holder::Held { .. }, "{status:?}");
         assert_eq!(
             second.release().await.verdict,
             quorlock_driver::Verdict::Verified
@@ -342,7 +340,7 @@ fn a_holder_that_came_during_the_inspection_is_not_unlocked() {
     ] {
         let nodes = nodes.map(|it| (String::new(), it.clone())).to_vec();
         let status = block_on(client.unlock_owners("job", &LockStatus { holder, nodes })).unwrap();
-        assert!(matches!(status.holder, Holder::Held { .. }), "{status:?}");
+        assert_matches!(status.holder, Holder::Held { .. }, "{status:?}");
     }
 }
 
@@ -393,7 +391,7 @@ fn unlock_of_a_mark_keeps_a_lease_that_blocks_no_client() {
     let guard = block_on(operator.lock("job").acquire()).unwrap();
     block_on(guard.finish(Duration::from_mins(1)));
     let found = block_on(operator.inspect("job")).unwrap();
-    assert!(matches!(found.holder, Holder::Done(_)), "{found:?}");
+    assert_matches!(found.holder, Holder::Done(_), "{found:?}");
     let status = block_on(operator.unlock_owners("job", &found)).unwrap();
     assert_eq!(status.holder, Holder::Free);
     assert_ne!(keys(&fleet[2]), Vec::<String>::new());
@@ -581,10 +579,7 @@ fn a_free_permit_is_found_at_once() {
     // a caller waits for all permits only after 7.5 s
     assert!(began.elapsed() < Duration::from_secs(2));
     let refused = block_on(gpus.acquire_within(Duration::ZERO)).unwrap_err();
-    assert!(
-        matches!(refused, AcquireError::Contended { .. }),
-        "{refused}"
-    );
+    assert_matches!(refused, AcquireError::Contended { .. }, "{refused}");
     thread::scope(|scope| {
         // the caller waits for its first permit by then, and this one is another
         scope.spawn(|| {
@@ -723,7 +718,7 @@ fn a_semaphore_outlives_the_runtime_of_its_first_permit() {
     });
     block_on(second.close(Duration::from_secs(1)));
     let refused = block_on(gpus.acquire()).unwrap_err();
-    assert!(matches!(refused, AcquireError::Closed), "{refused}");
+    assert_matches!(refused, AcquireError::Closed, "{refused}");
 }
 
 #[test]
@@ -835,10 +830,7 @@ fn a_single_try_reports_a_held_permit_rather_than_a_shard_that_is_down() {
     let gpus = Semaphore::over([up.lock("gpu#0"), down.lock("gpu#1")]);
     for _ in 0..2 {
         let refused = block_on(gpus.acquire_within(Duration::ZERO)).unwrap_err();
-        assert!(
-            matches!(refused, AcquireError::Contended { .. }),
-            "{refused}"
-        );
+        assert_matches!(refused, AcquireError::Contended { .. }, "{refused}");
     }
 }
 

@@ -7,6 +7,7 @@
     reason = "tests"
 )]
 
+use core::assert_matches;
 use core::error::Error;
 use core::net::SocketAddr;
 use core::pin::pin;
@@ -194,7 +195,7 @@ fn a_host_that_may_have_missed_the_mark_does_not_run_the_job() {
     for awake in [Duration::ZERO, Duration::from_secs(2)] {
         for patience in [INTERVAL, INTERVAL / 3] {
             let error = second_host(Ok(()), patience, (awake, INTERVAL * 3 / 5)).unwrap_err();
-            assert!(matches!(error, AcquireError::MayBeDone { .. }), "{error}");
+            assert_matches!(error, AcquireError::MayBeDone { .. }, "{error}");
             assert!(error.is_final());
         }
     }
@@ -223,10 +224,7 @@ fn a_host_allows_for_the_drift_that_it_was_given() {
         world.delete(0, "job");
         turn.await
     });
-    assert!(
-        matches!(result, Err(AcquireError::MayBeDone { .. })),
-        "{result:?}"
-    );
+    assert_matches!(result, Err(AcquireError::MayBeDone { .. }));
 }
 
 /// Four hosts start at the same time, so some see a split vote and no holder. Each host that has to wait is paused until the mark
@@ -270,7 +268,7 @@ fn a_host_that_has_seen_no_holder_may_have_missed_the_mark_too() {
 fn a_host_that_is_a_little_late_takes_over_a_failed_job() {
     for awake in [Duration::ZERO, Duration::from_secs(2)] {
         let result = second_host(Err(()), INTERVAL, (awake, INTERVAL / 12));
-        assert!(matches!(result, Ok(JobTurn::Mine(_))), "{result:?}");
+        assert_matches!(result, Ok(JobTurn::Mine(_)));
     }
 }
 
@@ -304,13 +302,10 @@ fn a_later_look_does_not_hide_the_marks_that_the_first_has_seen() {
         );
         without_mark.inspect(|node| world.delete(*node, "job"));
         let result = run(late);
-        assert!(
-            matches!(
-                result,
-                Ok(JobRun::DoneElsewhere(_))
-                    | Err(RunError::Acquire(AcquireError::MayBeDone { .. }))
-            ),
-            "{nodes} nodes, {without_mark:?}: {result:?}"
+        assert_matches!(
+            result,
+            Ok(JobRun::DoneElsewhere(_)) | Err(RunError::Acquire(AcquireError::MayBeDone { .. })),
+            "{nodes} nodes, {without_mark:?}"
         );
     }
 }
@@ -811,7 +806,7 @@ fn a_closed_client_is_not_asked_for_its_other_permits() {
             client.close(Duration::ZERO).await;
         }
         let refused = permits.acquire().await.unwrap_err();
-        assert!(matches!(refused, AcquireError::Closed), "{refused}");
+        assert_matches!(refused, AcquireError::Closed, "{refused}");
         let requests: u64 = clients.iter().map(|it| it.metrics().failed).sum();
         assert!(requests < 10, "{requests}");
     });
@@ -839,10 +834,7 @@ fn a_waiter_still_finds_other_permits_after_its_client_had_too_many_locks() {
         pass(&world, SECOND * 3);
         let began = world.time();
         let refused = world.run(ask()).unwrap_err();
-        assert!(
-            matches!(refused, AcquireError::BadRequest { .. }),
-            "{refused}"
-        );
+        assert_matches!(refused, AcquireError::BadRequest { .. }, "{refused}");
         drop((own, freed));
         world.run(waiter).is_ok() && world.time() < began + SECOND
     }));
@@ -874,7 +866,7 @@ fn the_renewal_of_a_lock_of_parts_reports_a_loss_at_once() {
     world.delete(1, "b");
     let began = world.time();
     let failed = world.run(async move { guard.extend(SECOND * 10).await.unwrap_err() });
-    assert!(matches!(failed.told, ExtendError::Lost(_)), "{failed}");
+    assert_matches!(failed.told, ExtendError::Lost(_), "{failed}");
     assert_eq!(failed.keys.first(), "b");
     assert!(world.time() < began + SECOND / 2);
 }
@@ -928,13 +920,13 @@ fn all_calls_end_with_the_task_of_their_client_and_count_once() {
         }
         world.drop_task();
         let inspected = within(&world, SECOND, inspection).await;
-        assert!(matches!(inspected, Some(Err(RequestError::Closed))));
+        assert_matches!(inspected, Some(Err(RequestError::Closed)));
         for request in requests {
             let acquired = within(&world, SECOND, request).await;
-            assert!(matches!(acquired, Some(Err(AcquireError::Closed))));
+            assert_matches!(acquired, Some(Err(AcquireError::Closed)));
         }
         let extended = within(&world, SECOND, guard.extend(SECOND)).await;
-        assert!(matches!(extended, Some(Err(ExtendError::Lost(_)))));
+        assert_matches!(extended, Some(Err(ExtendError::Lost(_))));
         drop(guard);
         let metrics = client.metrics();
         assert_eq!((metrics.failed, metrics.dropped), (4, 1));
@@ -1031,7 +1023,7 @@ fn a_lock_of_parts_says_that_the_client_of_a_granted_part_was_closed() {
     world.freeze(0, INTERVAL);
     let _closed = world.spawn(async move { closing.close(INTERVAL).await });
     let error = world.run(tried).unwrap_err();
-    assert!(matches!(error, AcquireError::Closed), "{error}");
+    assert_matches!(error, AcquireError::Closed, "{error}");
 }
 
 /// Callers of one semaphore begin with neighbouring permits. If they went on in step, they would be no faster than one caller.
@@ -1368,9 +1360,9 @@ fn an_impossible_lease_is_refused_and_costs_no_lock() {
         let guard = client.lock("held").acquire().await.unwrap();
         for ttl in [Duration::ZERO, SECOND / 1_000, INTERVAL, Duration::MAX] {
             let error = client.lock("key").ttl(ttl).acquire().await.unwrap_err();
-            assert!(matches!(error, AcquireError::BadRequest { .. }), "{error}");
+            assert_matches!(error, AcquireError::BadRequest { .. }, "{error}");
             let error = guard.extend(ttl).await.unwrap_err();
-            assert!(matches!(error, ExtendError::Ttl(_)), "{error}");
+            assert_matches!(error, ExtendError::Ttl(_), "{error}");
         }
         world.sleep(INTERVAL).await;
         assert!(guard.is_held());
@@ -1469,7 +1461,7 @@ fn a_full_semaphore_does_not_blame_healthy_nodes() {
         for micros in (499_000..505_000).step_by(100) {
             let refused = waiter.acquire_within(Duration::from_micros(micros)).await;
             let error = refused.unwrap_err();
-            assert!(matches!(error, AcquireError::Contended { .. }), "{error}");
+            assert_matches!(error, AcquireError::Contended { .. }, "{error}");
         }
     });
 }
@@ -1597,7 +1589,7 @@ fn a_job_hears_a_distant_node_if_a_near_one_has_lost_the_mark() {
         world.sleep(INTERVAL).await;
         assert_eq!(run().await.unwrap(), JobRun::Done(()));
         world.delete(0, "report");
-        assert!(matches!(run().await.unwrap(), JobRun::DoneElsewhere(_)));
+        assert_matches!(run().await.unwrap(), JobRun::DoneElsewhere(_));
     });
 }
 
@@ -1682,7 +1674,7 @@ fn a_job_that_fails_is_told_that_its_key_was_deleted() {
         world.delete(0, "report");
         Err::<(), _>(())
     }));
-    assert!(matches!(run, Err(RunError::Lost(_))), "{run:?}");
+    assert_matches!(run, Err(RunError::Lost(_)));
 }
 
 /// A renewal finds that the key is gone, but the holder does not look at its guard.
@@ -1791,7 +1783,7 @@ fn a_host_whose_first_lease_has_expired_may_have_missed_the_mark() {
         world.sleep(INTERVAL * 3 / 5).await;
         turn.await
     });
-    assert!(matches!(turn, Err(AcquireError::MayBeDone { .. })));
+    assert_matches!(turn, Err(AcquireError::MayBeDone { .. }));
 }
 
 /// One host does the job. The other one starts at the same tick, and reaches no node for `outage`.
@@ -1809,16 +1801,16 @@ fn after_an_outage(job: fn(Job) -> Job, outage: Duration) -> Result<JobTurn, Acq
 fn a_host_that_reaches_no_node_while_the_mark_lasts_does_not_run_the_job() {
     let every = |job: Job| job.every(INTERVAL);
     let turn = after_an_outage(every, INTERVAL / 3);
-    assert!(matches!(turn, Ok(JobTurn::DoneElsewhere(_))), "{turn:?}");
+    assert_matches!(turn, Ok(JobTurn::DoneElsewhere(_)));
     // the second outage lasts for longer than the host waits
     for outage in [INTERVAL * 3 / 5, INTERVAL * 2] {
         let error = after_an_outage(every, outage).unwrap_err();
-        assert!(matches!(error, AcquireError::MayBeDone { .. }), "{error}");
+        assert_matches!(error, AcquireError::MayBeDone { .. }, "{error}");
         assert_eq!(error.refusal().unwrap().problems.len(), 1, "{error}");
     }
     // this kind of job may run as soon as its mark has ended
     let turn = after_an_outage(|job| job.at_least(INTERVAL / 2), INTERVAL * 3 / 5);
-    assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{turn:?}");
+    assert_matches!(turn, Ok(JobTurn::Mine(_)));
 }
 
 /// If the host waited for the end of the outage, it would take the mark of a later run for its own.
@@ -1854,7 +1846,7 @@ fn a_host_in_doubt_waits_for_a_holder_that_it_sees() {
         world.freeze(0, SECOND * 2);
         turn.await
     });
-    assert!(matches!(turn, Ok(JobTurn::DoneElsewhere(_))), "{turn:?}");
+    assert_matches!(turn, Ok(JobTurn::DoneElsewhere(_)));
 }
 
 /// The outage is shorter than a round, so the first try of the second host is granted after the mark has expired.
@@ -1870,10 +1862,7 @@ fn a_host_whose_first_try_outlasts_the_mark_does_not_run_the_job() {
         assert_eq!(done, Ok(JobRun::Done(())));
         world.freeze(0, outage);
         let turn = world.run(async move { second.acquire_within(patience).await });
-        assert!(
-            matches!(turn, Err(AcquireError::MayBeDone { .. })),
-            "{turn:?}"
-        );
+        assert_matches!(turn, Err(AcquireError::MayBeDone { .. }));
     }
 }
 
@@ -1926,7 +1915,7 @@ fn a_host_in_doubt_names_a_node_that_is_frozen() {
         turn.await
     });
     let error = turn.unwrap_err();
-    assert!(matches!(error, AcquireError::MayBeDone { .. }), "{error}");
+    assert_matches!(error, AcquireError::MayBeDone { .. }, "{error}");
     assert_eq!(error.refusal().unwrap().problems.len(), 1, "{error}");
 }
 
@@ -1948,12 +1937,12 @@ fn a_host_that_gives_up_says_why() {
         world.run(turn).unwrap_err()
     };
     let error = error_after(Duration::ZERO, false);
-    assert!(matches!(error, AcquireError::Contended { .. }), "{error}");
+    assert_matches!(error, AcquireError::Contended { .. }, "{error}");
     let error = error_after(SECOND * 4, false);
-    assert!(matches!(error, AcquireError::MayBeDone { .. }), "{error}");
+    assert_matches!(error, AcquireError::MayBeDone { .. }, "{error}");
     assert_eq!(error.refusal().unwrap().problems.len(), 1, "{error}");
     let error = error_after(SECOND * 4, true);
-    assert!(matches!(error, AcquireError::Closed), "{error}");
+    assert_matches!(error, AcquireError::Closed, "{error}");
 }
 
 /// A host waits on a node where it can't get the lock, and which shows no mark. After `span`, its connection breaks. If `is_replaced`,
@@ -1983,16 +1972,13 @@ fn turn_after_new_connection(span: Duration, is_replaced: bool) -> Result<JobTur
 #[test]
 fn a_host_that_has_waited_on_a_former_primary_does_not_run_the_job() {
     let turn = turn_after_new_connection(INTERVAL * 3 / 5, true);
-    assert!(
-        matches!(turn, Err(AcquireError::MayBeDone { .. })),
-        "{turn:?}"
-    );
+    assert_matches!(turn, Err(AcquireError::MayBeDone { .. }));
     let error = turn.unwrap_err().to_string();
     assert!(error.contains("server of the key has changed"), "{error}");
     // in the first case, a mark would still be there
     for (span, is_replaced) in [(INTERVAL * 2 / 5, true), (INTERVAL * 3 / 5, false)] {
         let turn = turn_after_new_connection(span, is_replaced);
-        assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{span:?}: {turn:?}");
+        assert_matches!(turn, Ok(JobTurn::Mine(_)), "{span:?}");
     }
 }
 
@@ -2011,7 +1997,7 @@ fn a_host_takes_over_a_failed_job_although_one_of_three_nodes_has_restarted() {
         guard.release().await;
         turn.await
     });
-    assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{turn:?}");
+    assert_matches!(turn, Ok(JobTurn::Mine(_)));
 }
 
 /// The connection breaks between the grant and the next step of the host's task. No server is known to be new.
@@ -2031,7 +2017,7 @@ fn a_host_takes_over_a_failed_job_although_its_node_is_down_right_after_the_gran
         world.sleep(SECOND / 10).await;
         turn.await
     });
-    assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{turn:?}");
+    assert_matches!(turn, Ok(JobTurn::Mine(_)));
 }
 
 /// Connects two clients to the first three nodes. A test can swap one of these nodes for a spare one.
@@ -2059,13 +2045,11 @@ fn a_node_that_is_down_does_not_vouch_for_its_former_server() {
         turn.await
     });
     let error = turn.unwrap_err();
-    assert!(matches!(error, AcquireError::MayBeDone { .. }), "{error}");
+    assert_matches!(error, AcquireError::MayBeDone { .. }, "{error}");
     let problems = &*error.refusal().unwrap().problems;
-    assert!(
-        matches!(
-            problems,
-            [(_, Problem::Replaced), (_, Problem::Disconnected(_))]
-        ),
+    assert_matches!(
+        problems,
+        [(_, Problem::Replaced), (_, Problem::Disconnected(_))],
         "{error}"
     );
 }
@@ -2087,10 +2071,7 @@ fn a_host_notices_a_new_server_on_its_most_distant_node() {
         world.swap(0, 3);
         turn.await
     });
-    assert!(
-        matches!(turn, Err(AcquireError::MayBeDone { .. })),
-        "{turn:?}"
-    );
+    assert_matches!(turn, Err(AcquireError::MayBeDone { .. }));
 }
 
 /// The client still remembers the former server when the wait begins. But during the wait, it reaches only the new server.
@@ -2112,7 +2093,7 @@ fn a_restart_just_before_the_wait_does_not_keep_a_host_from_a_failed_job() {
         guard.release().await;
         turn.await
     });
-    assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{turn:?}");
+    assert_matches!(turn, Ok(JobTurn::Mine(_)));
 }
 
 /// The node is frozen for 4 s of the handshake, so its first time allows a clock that is 4 s ahead.
@@ -2208,7 +2189,7 @@ fn unlock_keeps_a_key_without_a_quorum_beside_a_new_holder() {
         let found = client.inspect("key").await.unwrap();
         let _guard = client.lock("key").acquire().await.unwrap();
         let status = client.unlock_owners("key", &found).await.unwrap();
-        assert!(matches!(status.holder, Holder::Held { .. }), "{status:?}");
+        assert_matches!(status.holder, Holder::Held { .. }, "{status:?}");
         assert!(world.look(0, &"key".into()).is_some());
     });
 }
@@ -2226,7 +2207,7 @@ fn unlock_keeps_the_mark_of_the_next_run() {
     pass(&world, SECOND / 20);
     assert_eq!(run(), Ok(JobRun::Done(())));
     world.run(unlocked).unwrap();
-    assert!(matches!(run(), Ok(JobRun::DoneElsewhere(_))));
+    assert_matches!(run(), Ok(JobRun::DoneElsewhere(_)));
 }
 
 /// The near nodes are connected already, and they are a quorum.
@@ -2252,7 +2233,7 @@ fn inspections_at_the_same_time_get_their_own_answers() {
         let _guard = client.lock("held").acquire().await.unwrap();
         let both = smol::future::zip(client.inspect("held"), client.inspect("free"));
         let (held, free) = within(&world, SECOND, both).await.unwrap();
-        assert!(matches!(held.unwrap().holder, Holder::Held { .. }));
+        assert_matches!(held.unwrap().holder, Holder::Held { .. });
         assert_eq!(free.unwrap().holder, Holder::Free);
     });
 }
@@ -2305,10 +2286,7 @@ fn a_host_that_waits_longer_still_knows_that_it_may_have_missed_the_mark() {
         drop(guard);
         turn.await
     });
-    assert!(
-        matches!(turn, Err(AcquireError::MayBeDone { .. })),
-        "{turn:?}"
-    );
+    assert_matches!(turn, Err(AcquireError::MayBeDone { .. }));
 }
 
 /// Waits as `quorlock run --every 610s report` does.
@@ -2335,10 +2313,7 @@ fn a_host_takes_over_a_failed_job_after_short_outages_at_any_time() {
         assert!(guard.is_held());
         drop(guard);
         let turn = world.run(turn);
-        assert!(
-            matches!(turn, Ok(JobTurn::Mine(_))),
-            "{outages:?}: {turn:?}"
-        );
+        assert_matches!(turn, Ok(JobTurn::Mine(_)), "{outages:?}");
     }
 }
 
@@ -2386,7 +2361,7 @@ fn a_host_keeps_its_request_when_its_patience_ends() {
         let turn = wait_for_report(&world, other.lock("report"));
         pass(&world, SECOND / 10 * tenths);
         world.delete(0, "report");
-        assert!(matches!(world.run(turn), Ok(JobTurn::Mine(_))));
+        assert_matches!(world.run(turn), Ok(JobTurn::Mine(_)));
         assert!(!guard.is_held(), "two hosts run the job");
     }
 }
@@ -2402,7 +2377,7 @@ fn a_job_sees_a_short_mark_although_one_node_lacks_it_and_one_is_frozen() {
         assert_eq!(run().await.unwrap(), JobRun::Done(()));
         world.delete(0, "report");
         world.freeze(4, INTERVAL);
-        assert!(matches!(run().await.unwrap(), JobRun::DoneElsewhere(_)));
+        assert_matches!(run().await.unwrap(), JobRun::DoneElsewhere(_));
     });
 }
 
@@ -2468,7 +2443,7 @@ fn a_late_run_does_not_cost_the_next_tick() {
 #[test]
 fn the_shortest_time_between_two_runs_does_not_include_the_wait() {
     let next = after_a_late_run(|job| job.every(INTERVAL).at_least(INTERVAL / 2));
-    assert!(matches!(next, JobRun::DoneElsewhere(_)), "{next:?}");
+    assert_matches!(next, JobRun::DoneElsewhere(_));
 }
 
 /// All permits but one stay held. A worker asks for that one again right after each release, so a single try hardly ever wins it.
@@ -2616,7 +2591,7 @@ fn a_single_mark_stops_a_host_only_if_other_marks_may_have_expired_unseen() {
     }
     for (mark, outage) in [(SECOND * 3, Duration::ZERO), (INTERVAL, SECOND * 3)] {
         let turn = turn_after_a_single_mark(mark, outage, None);
-        assert!(matches!(turn, Ok(JobTurn::Mine(_))), "{mark:?}: {turn:?}");
+        assert_matches!(turn, Ok(JobTurn::Mine(_)), "{mark:?}");
     }
 }
 
@@ -2946,10 +2921,7 @@ fn a_job_ends_without_the_answer_of_a_frozen_node() {
         world.freeze(2, INTERVAL);
         let run = job.run(async { Ok::<_, !>(world.time()) }).await;
         let is_prompt = |ended| world.time() < ended + SECOND / 20;
-        assert!(
-            matches!(run, Ok(JobRun::Done(ended)) if is_prompt(ended)),
-            "{run:?}"
-        );
+        assert_matches!(run, Ok(JobRun::Done(ended)) if is_prompt(ended));
     });
 }
 
@@ -3188,7 +3160,7 @@ fn work_is_stopped_when_its_lease_ends() {
         } else {
             world.run(client.lock("key").ttl(SECOND).run(work)).err()
         };
-        assert!(matches!(error, Some(RunError::Lost(_))), "{error:?}");
+        assert_matches!(error, Some(RunError::Lost(_)));
         assert!(world.time() < SECOND * 3, "{:?}", world.time());
     }
 }
@@ -3206,10 +3178,7 @@ fn the_mark_is_shorter_by_the_time_of_the_work() {
     assert_eq!(world.run(job.clone().run(work)), Ok(JobRun::Done(())));
     let next = world.run(job.run(async { Ok::<_, !>(()) }));
     let is_rest = |left: Duration| (left + SECOND * 20).abs_diff(INTERVAL / 2) < SECOND;
-    assert!(
-        matches!(next, Ok(JobRun::DoneElsewhere(left)) if is_rest(left)),
-        "{next:?}"
-    );
+    assert_matches!(next, Ok(JobRun::DoneElsewhere(left)) if is_rest(left));
 }
 
 /// A host is paused twice, each time for less than the mark lasts. It asks for the mark before the first pause, so the answer
@@ -3233,10 +3202,7 @@ fn the_age_of_an_answer_about_the_mark_counts_from_the_question() {
         world.sleep(SECOND * 5).await;
         turn.await
     });
-    assert!(
-        matches!(turn, Err(AcquireError::MayBeDone { .. })),
-        "{turn:?}"
-    );
+    assert_matches!(turn, Err(AcquireError::MayBeDone { .. }));
 }
 
 #[test]

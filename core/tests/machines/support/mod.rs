@@ -4,6 +4,7 @@ pub(crate) mod cluster;
 pub(crate) mod told;
 pub(crate) mod wire;
 
+use core::assert_matches;
 use core::time::Duration;
 use std::collections::VecDeque;
 
@@ -318,7 +319,7 @@ impl World {
         for node in command.to {
             self.answer(node.index(), &command, Said::Done);
         }
-        assert!(matches!(self.event(), Event::Acquired(_)));
+        assert_matches!(self.event(), Event::Acquired(_));
         lock
     }
 

@@ -1,5 +1,6 @@
 //! Connections that are refused, half-open, slow or cut; Unix sockets; wrong passwords.
 
+use core::assert_matches;
 use core::time::Duration;
 use std::sync::Arc;
 use std::time::Instant;
@@ -32,7 +33,7 @@ pub fn refused_connection(adapter: &dyn Adapter) {
     let start = Instant::now();
     let error = block_on(client.lock("k").acquire_within(patience)).unwrap_err();
     let took = start.elapsed();
-    assert!(matches!(error, AcquireError::Unreachable { .. }), "{error}");
+    assert_matches!(error, AcquireError::Unreachable { .. }, "{error}");
     assert!(took < patience + SLACK, "{took:?}");
     let shown = error.to_string();
     for proxy in &proxies {
@@ -62,7 +63,7 @@ pub fn half_open_peer(adapter: &dyn Adapter) {
     let patience = Duration::from_millis(500);
     let start = Instant::now();
     let error = block_on(client.lock("k").acquire_within(patience)).unwrap_err();
-    assert!(matches!(error, AcquireError::Unreachable { .. }), "{error}");
+    assert_matches!(error, AcquireError::Unreachable { .. }, "{error}");
     block_on(client.close(Duration::from_secs(1)));
     let took = start.elapsed();
     assert!(took < patience + Duration::from_secs(1) + SLACK, "{took:?}");
@@ -167,7 +168,7 @@ pub fn wrong_password(adapter: &dyn Adapter) {
     let start = Instant::now();
     let error = block_on(client.lock("k").acquire()).unwrap_err();
     let took = start.elapsed();
-    assert!(matches!(error, AcquireError::Rejected { .. }), "{error}");
+    assert_matches!(error, AcquireError::Rejected { .. }, "{error}");
     assert!(took < Duration::from_secs(2), "{took:?}");
     let shown = format!("{error} {error:?} {client:?} {:?}", client.nodes());
     for address in servers.addresses() {
@@ -185,7 +186,7 @@ pub fn server_is_full(adapter: &dyn Adapter) {
     let bench = Bench::new(adapter);
     let client = bench.client(&[server.url()]);
     let error = block_on(client.lock("k").acquire_within(SLACK)).unwrap_err();
-    assert!(matches!(error, AcquireError::Unreachable { .. }), "{error}");
+    assert_matches!(error, AcquireError::Unreachable { .. }, "{error}");
     let shown = error.to_string();
     assert!(shown.contains("max number of clients reached"), "{shown}");
     drop(first);

@@ -1,5 +1,6 @@
 //! Replicas, sentinels and Redis Cluster.
 
+use core::assert_matches;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use std::sync::Arc;
@@ -36,15 +37,13 @@ pub fn a_grant_needs_the_replica(adapter: &dyn Adapter) {
     let error = block_on(client.lock("key").try_acquire()).unwrap_err();
     replica.resume();
     let problems = &error.refusal().unwrap().problems;
-    assert!(
-        matches!(
-            problems[0].1,
-            Problem::TooFewReplicas {
-                fsync: false,
-                got: 0,
-                wanted: 1
-            }
-        ),
+    assert_matches!(
+        problems[0].1,
+        Problem::TooFewReplicas {
+            fsync: false,
+            got: 0,
+            wanted: 1
+        },
         "{error}"
     );
     let report = block_on(client.close(Duration::from_secs(5)));

@@ -1,5 +1,6 @@
 //! How a held lock ends: the guard is dropped, the client is closed, the runtime ends, or another client adopts the lock.
 
+use core::assert_matches;
 use core::time::Duration;
 use std::thread;
 use std::time::Instant;
@@ -168,8 +169,9 @@ pub fn dropped_runtime(adapter: &dyn Adapter) {
     assert_eq!(lost.join().unwrap().cause, LostCause::Abandoned);
     assert_eq!(block_on(extended.lost()).cause, LostCause::Abandoned);
     let error = block_on(extended.extend(Duration::from_secs(1))).unwrap_err();
-    assert!(
-        matches!(error, ExtendError::Lost(lost) if lost.cause == LostCause::Abandoned),
+    assert_matches!(
+        error,
+        ExtendError::Lost(lost) if lost.cause == LostCause::Abandoned,
         "{error}"
     );
     assert_eq!(
@@ -177,10 +179,7 @@ pub fn dropped_runtime(adapter: &dyn Adapter) {
         LostCause::Abandoned
     );
     let release = block_on(held.release());
-    assert!(
-        matches!(release.verdict, Verdict::Unverified { .. }),
-        "{release}"
-    );
+    assert_matches!(release.verdict, Verdict::Unverified { .. }, "{release}");
     assert!(
         release
             .nodes()
@@ -232,16 +231,17 @@ pub fn a_ticket_that_is_delivered_twice_is_adopted_once(adapter: &dyn Adapter) {
         let adopted = bench.run_all(workers.iter().map(adopt));
         let refused = adopted.iter().filter_map(|it| it.as_ref().err());
         let refused: Vec<&AcquireError> = refused.collect();
-        assert!(
-            matches!(*refused, [AcquireError::Contended { .. }]),
-            "ticket {number}: {refused:?}"
+        assert_matches!(
+            *refused,
+            [AcquireError::Contended { .. }],
+            "ticket {number}"
         );
         for guard in adopted.into_iter().flatten() {
             assert!(guard.is_held() && guard.token() > token);
             block_on(guard.release());
         }
         let late = block_on(adopt(web)).unwrap_err();
-        assert!(matches!(late, AcquireError::Contended { .. }), "{late}");
+        assert_matches!(late, AcquireError::Contended { .. }, "{late}");
     }
     servers[1].resume();
     for client in clients {
@@ -262,13 +262,10 @@ pub fn a_ticket_that_is_lost_ends_with_the_lease(adapter: &dyn Adapter) {
     let lock = client.lock("key").ttl(Duration::from_millis(500));
     let ticket = block_on(lock.clone().acquire()).unwrap().detach().unwrap();
     let refused = block_on(lock.clone().try_acquire()).unwrap_err();
-    assert!(
-        matches!(refused, AcquireError::Contended { .. }),
-        "{refused}"
-    );
+    assert_matches!(refused, AcquireError::Contended { .. }, "{refused}");
     wait_until("the lease has ended", || all_keys(&servers).is_empty());
     let late = block_on(client.adopt(&ticket)).unwrap_err();
-    assert!(matches!(late, AcquireError::Contended { .. }), "{late}");
+    assert_matches!(late, AcquireError::Contended { .. }, "{late}");
     let words = "): the ticket was used, or its lease has ended";
     assert!(late.to_string().ends_with(words), "{late}");
     let several = block_on(client.lock_all(["one", "two"]).acquire()).unwrap();

@@ -1,5 +1,6 @@
 //! What users learn: which nodes vote, and why a server refuses.
 
+use core::assert_matches;
 use core::time::Duration;
 use std::time::Instant;
 
@@ -69,10 +70,7 @@ pub fn work_runs_without_a_guard(adapter: &dyn Adapter) {
     let again = request.clone();
     let work = async { again.try_acquire().await.unwrap_err() };
     let refused = block_on(request.clone().run(work)).unwrap();
-    assert!(
-        matches!(refused, AcquireError::Contended { .. }),
-        "{refused:?}"
-    );
+    assert_matches!(refused, AcquireError::Contended { .. });
     let words = "another guard of this client holds it";
     assert!(refused.to_string().contains(words), "{refused}");
 
@@ -97,7 +95,7 @@ pub fn errors_quote_the_server(adapter: &dyn Adapter) {
     Connection::to(&server).call(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
     // longer than the rest of the lease: otherwise the server would have nothing to write
     let error = block_on(guard.extend(Duration::from_mins(1))).unwrap_err();
-    assert!(matches!(error, ExtendError::Failed(_)), "{error:?}");
+    assert_matches!(error, ExtendError::Failed(_));
     assert!(error.to_string().contains("NOREPLICAS"), "{error}");
     let release = block_on(guard.release());
     assert!(release.to_string().contains("NOREPLICAS"), "{release}");

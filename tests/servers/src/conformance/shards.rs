@@ -1,5 +1,6 @@
 //! Locks on keys of several shards: one shard is down, a lock is lost in part, or many clients want two keys each.
 
+use core::assert_matches;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -86,7 +87,7 @@ pub fn a_shard_that_is_down_keeps_nothing_of_the_others(adapter: &dyn Adapter) {
     };
     let took = began.elapsed();
     fleets[1].iter().for_each(Server::resume);
-    assert!(matches!(error, AcquireError::Unreachable { .. }), "{error}");
+    assert_matches!(error, AcquireError::Unreachable { .. }, "{error}");
     let refusal = error.refusal().unwrap();
     assert_eq!(refusal.shard.as_deref(), Some("shard-1"));
     assert_eq!(refusal.problems.len(), 3, "{error}");

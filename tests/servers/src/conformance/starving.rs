@@ -1,5 +1,6 @@
 //! The client's task, a connection or the clock gets no processor time.
 
+use core::assert_matches;
 use core::net::SocketAddr;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::task::{Context, Waker};
@@ -209,7 +210,7 @@ pub fn flood_does_not_stop_the_clock(adapter: &dyn Adapter) {
     let start = Instant::now();
     let error = block_on(client.lock("k").acquire_within(patience)).unwrap_err();
     let took = start.elapsed();
-    assert!(matches!(error, AcquireError::Unreachable { .. }), "{error}");
+    assert_matches!(error, AcquireError::Unreachable { .. }, "{error}");
     assert!(took < patience + Duration::from_millis(250), "{took:?}");
     block_on(client.close(Duration::ZERO));
     let sent = flood.sent();
@@ -372,8 +373,5 @@ pub fn a_suspended_host_does_not_run_a_job_again(adapter: &dyn Adapter) {
     troubled.suspend(Duration::from_millis(1_500));
     block_on(running.release());
     let turn = waiting.join().unwrap();
-    assert!(
-        matches!(turn, Err(AcquireError::MayBeDone { .. })),
-        "{turn:?}"
-    );
+    assert_matches!(turn, Err(AcquireError::MayBeDone { .. }));
 }

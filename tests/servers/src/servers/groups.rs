@@ -1,5 +1,6 @@
 //! Several servers at once: independent ones, a Redis Cluster, or a primary with its replica and sentinels.
 
+use core::assert_matches;
 use core::net::SocketAddr;
 use core::ops::Deref;
 use core::time::Duration;
@@ -171,8 +172,9 @@ impl Cluster {
             }
             // a key may have expired meanwhile
             let moved = source.call(&command);
-            assert!(
-                matches!(moved.value(), Value::Simple(b"OK" | b"NOKEY")),
+            assert_matches!(
+                moved.value(),
+                Value::Simple(b"OK" | b"NOKEY"),
                 "MIGRATE: {:?}",
                 moved.value()
             );

@@ -1,5 +1,6 @@
 //! Tests the links and doors of the proxy, with real servers and plain sockets.
 
+use core::assert_matches;
 use core::net::SocketAddr;
 use core::time::Duration;
 use std::io::{ErrorKind, Read, Write};
@@ -73,12 +74,13 @@ fn an_honest_proxy_is_not_noticed() {
     let proxy = Proxy::start(server.address());
     let mut connection = Connection::open(proxy.address()).unwrap();
     let value = "x".repeat(3_000_000);
-    assert!(matches!(
+    assert_matches!(
         connection.call(&["SET", "k", &value]).value(),
         Value::Simple(b"OK")
-    ));
-    assert!(
-        matches!(connection.call(&["GET", "k"]).value(), Value::Bulk(bytes) if bytes == value.as_bytes())
+    );
+    assert_matches!(
+        connection.call(&["GET", "k"]).value(),
+        Value::Bulk(bytes) if bytes == value.as_bytes()
     );
     assert_eq!((proxy.accepted(), proxy.open()), (1, 1));
 }
@@ -221,10 +223,10 @@ fn a_server_behind_one_byte_links_still_answers() {
     let proxy = Proxy::start(server.address());
     proxy.switch_both(Link::OneByte);
     let mut connection = Connection::open(proxy.address()).unwrap();
-    assert!(matches!(
+    assert_matches!(
         connection.call(&["ECHO", "slow but sure"]).value(),
         Value::Bulk(b"slow but sure")
-    ));
+    );
 }
 
 #[test]
@@ -251,10 +253,7 @@ fn a_cut_ends_what_is_open_and_nothing_to_come() {
         .try_call(&["PING"])
         .expect_err("the connection was cut");
     let mut second = Connection::open(proxy.address()).unwrap();
-    assert!(matches!(
-        second.call(&["PING"]).value(),
-        Value::Simple(b"PONG")
-    ));
+    assert_matches!(second.call(&["PING"]).value(), Value::Simple(b"PONG"));
     assert_eq!(proxy.accepted(), 2);
 }
 
@@ -297,13 +296,13 @@ fn a_target_that_is_down_resets_the_client() {
     server.kill();
     assert_reset(&mut connect(proxy.address()));
     server.restart();
-    assert!(matches!(
+    assert_matches!(
         Connection::open(proxy.address())
             .unwrap()
             .call(&["PING"])
             .value(),
         Value::Simple(b"PONG")
-    ));
+    );
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Tests servers: start, pause, kill, restart and options, the protocol of each server program, and clocks.
 
+use core::assert_matches;
 use core::time::Duration;
 use std::fs;
 use std::io::{Read, Write};
@@ -40,14 +41,8 @@ fn a_server_answers_on_both_of_its_sockets() {
     let server = plain();
     let mut tcp = Connection::to(&server);
     let mut unix = Connection::open_unix(&server.socket()).unwrap();
-    assert!(matches!(
-        tcp.call(&["SET", "k", "v"]).value(),
-        Value::Simple(b"OK")
-    ));
-    assert!(matches!(
-        unix.call(&["GET", "k"]).value(),
-        Value::Bulk(b"v")
-    ));
+    assert_matches!(tcp.call(&["SET", "k", "v"]).value(), Value::Simple(b"OK"));
+    assert_matches!(unix.call(&["GET", "k"]).value(), Value::Bulk(b"v"));
     assert_eq!(keys(&server), ["k"]);
     assert_eq!(server.url(), format!("redis://127.0.0.1:{}", server.port()));
 }
@@ -78,10 +73,10 @@ fn a_paused_server_answers_when_it_is_resumed() {
         .try_call(&["PING"])
         .expect_err("a stopped process does not answer");
     server.resume();
-    assert!(matches!(
+    assert_matches!(
         connection.receive().unwrap().value(),
         Value::Simple(b"PONG")
-    ));
+    );
 }
 
 #[test]
@@ -134,18 +129,17 @@ fn passwords_and_access_rules_reach_the_server() {
         .with_line("user alice on >secret ~lock:* +get");
     let server = Server::start(&options);
     let mut stranger = Connection::open(server.address()).unwrap();
-    assert!(
-        matches!(stranger.call(&["GET", "k"]).value(), Value::Error(text) if text.starts_with(b"NOAUTH"))
+    assert_matches!(
+        stranger.call(&["GET", "k"]).value(),
+        Value::Error(text) if text.starts_with(b"NOAUTH")
     );
     assert_eq!(keys(&server), [""; 0]);
     assert!(server.url().starts_with("redis://:sesame@127.0.0.1:"));
     stranger.call(&["AUTH", "alice", "secret"]);
-    assert!(matches!(
-        stranger.call(&["GET", "lock:a"]).value(),
-        Value::Null
-    ));
-    assert!(
-        matches!(stranger.call(&["GET", "other"]).value(), Value::Error(text) if text.starts_with(b"NOPERM"))
+    assert_matches!(stranger.call(&["GET", "lock:a"]).value(), Value::Null);
+    assert_matches!(
+        stranger.call(&["GET", "other"]).value(),
+        Value::Error(text) if text.starts_with(b"NOPERM")
     );
 }
 
@@ -185,10 +179,10 @@ fn a_fleet_has_as_many_servers_as_asked_for() {
     assert_eq!(ports.len(), 5);
     assert_eq!(fleet.urls().len(), fleet.addresses().len());
     for server in fleet.iter() {
-        assert!(matches!(
+        assert_matches!(
             Connection::to(server).call(&["PING"]).value(),
             Value::Simple(b"PONG")
-        ));
+        );
     }
 }
 
@@ -231,7 +225,7 @@ fn a_promoted_replica_has_its_primarys_keys(plain: &Options) {
     replica.follow(&primary);
     assert_eq!(keys(&replica), ["before"]);
     let refused = Connection::to(&replica).call(&["SET", "k", "v"]);
-    assert!(matches!(refused.value(), Value::Error(text) if text.starts_with(b"READONLY")));
+    assert_matches!(refused.value(), Value::Error(text) if text.starts_with(b"READONLY"));
     replica.promote();
     Connection::to(&replica).order(&["SET", "after", "v"]);
     assert_eq!(keys(&replica), ["after", "before"]);

@@ -1,5 +1,6 @@
 //! Acquires locks on five servers while some of them are paused, refuse, or are the same server.
 
+use core::assert_matches;
 use core::time::Duration;
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -124,7 +125,7 @@ fn three_frozen_servers_are_unreachable_in_time<A: Adapter>() {
                 "{}: unreachable after {took:?} of {wait:?}: {error}",
                 A::NAME
             );
-            assert!(matches!(error, AcquireError::Unreachable { .. }), "{error}");
+            assert_matches!(error, AcquireError::Unreachable { .. }, "{error}");
             // the caller sets the deadline; the rest is for waking its thread on a busy machine
             assert!(took <= wait + Duration::from_millis(200), "{took:?}");
             let silent = error.refusal().unwrap().problems.len();
@@ -219,14 +220,12 @@ fn a_tie_of_two_ends_as_contended<A: Adapter>() {
         let error = client.lock("key").acquire_within(wait).await.unwrap_err();
         let took = start.elapsed();
         println!("{}: {error} after {took:?}", A::NAME);
-        assert!(
-            matches!(
-                error,
-                AcquireError::Contended {
-                    free_in: Some(_),
-                    ..
-                }
-            ),
+        assert_matches!(
+            error,
+            AcquireError::Contended {
+                free_in: Some(_),
+                ..
+            },
             "{error}"
         );
         assert!(
@@ -267,15 +266,12 @@ fn a_rejection_quotes_the_server<A: Adapter>() {
             let client = A::builder().nodes([&url]).unwrap().build().unwrap();
             let start = Instant::now();
             let error = client.lock(key).acquire().await.unwrap_err();
-            assert!(
-                matches!(error, AcquireError::Rejected { .. }),
-                "{url}: {error}"
-            );
+            assert_matches!(error, AcquireError::Rejected { .. }, "{url}: {error}");
             assert!(start.elapsed() < Duration::from_secs(2), "told at once");
             let problems = &error.refusal().unwrap().problems;
             let (node, problem) = &problems[0];
             assert!(node.starts_with(&name), "{node}");
-            assert!(matches!(problem, Problem::Server(_)), "{problem}");
+            assert_matches!(problem, Problem::Server(_), "{problem}");
             assert!(problem.to_string().starts_with(words), "{problem}");
             let text = error.to_string();
             assert!(
@@ -352,9 +348,9 @@ fn an_address_that_moves_to_another_nodes_server_has_no_vote<A: Adapter>() {
             .lock("key")
             .acquire_within(Duration::from_secs(1))
             .await;
-        assert!(matches!(
+        assert_matches!(
             error,
             Err(AcquireError::Rejected { .. } | AcquireError::Unreachable { .. })
-        ));
+        );
     });
 }

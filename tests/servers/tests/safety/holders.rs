@@ -1,5 +1,6 @@
 //! Holders that are paused or killed, and leases that end without them.
 
+use core::assert_matches;
 use core::time::Duration;
 use std::env;
 use std::io::{BufRead, BufReader};
@@ -223,7 +224,7 @@ fn a_holder_that_is_killed_leaves_its_lease(plain: &Options) {
         let client = client(&urls);
         let lock = client.lock(KEY).ttl(LEASE);
         let held = lock.clone().acquire_within(3 * LEASE).await.unwrap_err();
-        assert!(matches!(held, AcquireError::Contended { .. }), "{held}");
+        assert_matches!(held, AcquireError::Contended { .. }, "{held}");
         let before = Instant::now();
         first.signal(Signal::KILL);
         let after = Instant::now();
@@ -281,7 +282,7 @@ fn a_watchdog_that_outlives_its_holder_keeps_the_lock(plain: &Options) {
         let client = client(&urls);
         let lock = client.lock(KEY).ttl(LEASE).acquire_within(2 * LEASE);
         let held = smol::block_on(lock).unwrap_err();
-        assert!(matches!(held, AcquireError::Contended { .. }), "{held}");
+        assert_matches!(held, AcquireError::Contended { .. }, "{held}");
     });
 }
 

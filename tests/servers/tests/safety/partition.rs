@@ -1,5 +1,6 @@
 //! Clients that reach only some of the nodes, and locks that need all nodes.
 
+use core::assert_matches;
 use core::time::Duration;
 use std::thread;
 use std::time::Instant;
@@ -65,7 +66,7 @@ fn a_holder_in_the_minority_loses_the_lock() {
         let second = second.unwrap();
         assert!(Instant::now() > guard.valid_until());
         let error = lock.acquire_within(LEASE / 2).await.unwrap_err();
-        assert!(matches!(error, AcquireError::Unreachable { .. }), "{error}");
+        assert_matches!(error, AcquireError::Unreachable { .. }, "{error}");
         assert!(second.is_held());
     });
 }
@@ -103,7 +104,7 @@ fn a_lock_whose_grants_are_lost_is_not_granted() {
         }
         let lock = client.lock(KEY).ttl(LEASE);
         let error = lock.acquire_within(LEASE / 2).await.unwrap_err();
-        assert!(matches!(error, AcquireError::Unreachable { .. }), "{error}");
+        assert_matches!(error, AcquireError::Unreachable { .. }, "{error}");
         for proxy in &proxies[2..] {
             proxy.cut(Cut::Reset);
             proxy.heal();
@@ -132,7 +133,7 @@ fn a_majority_that_is_down_grants_nothing() {
         assert!(Instant::now() < guard.valid_until());
         let start = Instant::now();
         let error = lock.clone().acquire_within(LEASE / 2).await.unwrap_err();
-        assert!(matches!(error, AcquireError::Unreachable { .. }), "{error}");
+        assert_matches!(error, AcquireError::Unreachable { .. }, "{error}");
         assert!(start.elapsed() < LEASE, "told after {:?}", start.elapsed());
         fleet[..3].iter().for_each(Server::restart);
         let guard = lock.acquire_within(PATIENCE).await.unwrap();
@@ -283,7 +284,7 @@ fn one_node_that_is_down_stops_clients_that_need_all() {
                 .acquire_within(LONG_LEASE / 2)
         };
         let error = within(&all).await.unwrap_err();
-        assert!(matches!(error, AcquireError::Unreachable { .. }), "{error}");
+        assert_matches!(error, AcquireError::Unreachable { .. }, "{error}");
         within(&most).await.unwrap().release().await;
     });
 }

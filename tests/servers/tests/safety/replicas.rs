@@ -1,5 +1,6 @@
 //! Failovers after a grant and after a renewal: with `WAIT` only one client holds the lock, without it two do.
 
+use core::assert_matches;
 use core::time::Duration;
 use std::time::Instant;
 
@@ -127,7 +128,7 @@ fn a_replica_that_keeps_up_has_the_lock_when_it_is_granted(plain: &Options) {
         let error = acquire(&second, MAX_TTL.as_duration() / 4).await;
         let error = error.expect_err("it is held");
         assert!(held.is_held(), "too late to tell: the machine is too busy");
-        assert!(matches!(problem(&error), Problem::Held(_)), "{error}");
+        assert_matches!(problem(&error), Problem::Held(_), "{error}");
     });
 }
 
@@ -288,7 +289,7 @@ fn a_grant_can_require_the_disk(plain: &Options) {
     let refused = |pair: &Pair| {
         let client = client_of(&pair.primary, Some(ONE_ON_DISK));
         let error = smol::block_on(acquire(&client, PATIENCE)).expect_err("it can't say so");
-        assert!(matches!(error, AcquireError::Rejected { .. }), "{error}");
+        assert_matches!(error, AcquireError::Rejected { .. }, "{error}");
         let Problem::CannotWait(words) = problem(&error) else {
             panic!("{error}")
         };

@@ -1,5 +1,6 @@
 //! Nodes that lose their memory, and when clients let such a node vote again.
 
+use core::assert_matches;
 use core::time::Duration;
 use std::fs;
 use std::path::Path;
@@ -74,9 +75,9 @@ fn check_restart<T>(
     let outcome = |guard| play(&nodes(options, guard), guard, &before, &restart);
     assert_eq!(outcome(RestartCheck::Off), Outcome::Double);
     let by_uptime = outcome(RestartCheck::Uptime);
-    assert!(
-        matches!(by_uptime, Outcome::Refused(QuarantineCause::Restarted(uptime)) if uptime < OLD),
-        "{by_uptime:?}"
+    assert_matches!(
+        by_uptime,
+        Outcome::Refused(QuarantineCause::Restarted(uptime)) if uptime < OLD
     );
     let not_armed = Outcome::Refused(QuarantineCause::NotArmed);
     assert_eq!(outcome(RestartCheck::Strict), not_armed);
@@ -283,7 +284,7 @@ fn rejected(client: &Client) -> (Problem, String) {
         "told after {:?}",
         start.elapsed()
     );
-    assert!(matches!(error, AcquireError::Rejected { .. }), "{error}");
+    assert_matches!(error, AcquireError::Rejected { .. }, "{error}");
     let (_, problem) = &error.refusal().unwrap().problems[0];
     (problem.clone(), error.to_string())
 }
@@ -304,12 +305,12 @@ fn a_young_server_is_announced_and_votes_later(plain: &Options) {
             .acquire_within(Duration::from_millis(200))
             .await
             .unwrap_err();
-        assert!(matches!(error, AcquireError::Unreachable { .. }), "{error}");
+        assert_matches!(error, AcquireError::Unreachable { .. }, "{error}");
         let announced = client.nodes().remove(0).problem;
         let Some(Problem::Quarantined(quarantine)) = announced else {
             panic!("{announced:?}")
         };
-        assert!(matches!(quarantine.cause, QuarantineCause::Restarted(uptime) if uptime < OLD));
+        assert_matches!(quarantine.cause, QuarantineCause::Restarted(uptime) if uptime < OLD);
         assert!(quarantine.left <= OLD + OLD / 50, "{quarantine}");
         assert!(error.to_string().contains("the server started"), "{error}");
 
@@ -332,10 +333,7 @@ fn a_server_without_info_is_not_guarded_by_uptime(plain: &Options) {
     let client = |guard| built(builder(guard).nodes([&url]).unwrap());
     for guard in [RestartCheck::Uptime, RestartCheck::Strict] {
         let (problem, text) = rejected(&client(guard));
-        assert!(
-            matches!(problem, Problem::NeedsInfo(_)),
-            "{guard:?}: {problem}"
-        );
+        assert_matches!(problem, Problem::NeedsInfo(_), "{guard:?}: {problem}");
         assert!(
             text.contains("needs INFO") && text.contains("NOPERM"),
             "{text}"

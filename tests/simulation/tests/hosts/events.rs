@@ -1,5 +1,6 @@
 //! Tests the stream of events of a client.
 
+use core::assert_matches;
 use core::cell::Cell;
 use core::time::Duration;
 
@@ -177,7 +178,7 @@ fn the_stream_ends_with_the_task_of_the_client() {
         assert!(client.metrics().to_string().ends_with("quorlock_held 1\n"));
         world.drop_task();
         let seen = reader.await;
-        assert!(matches!(seen[..], [_, (_, LockEvent::Dropped)]), "{seen:?}");
+        assert_matches!(seen[..], [_, (_, LockEvent::Dropped)], "{seen:?}");
         assert_eq!(client.events().next().await, None);
     });
 }
