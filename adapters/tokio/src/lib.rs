@@ -45,10 +45,8 @@ impl TokioRuntime {
         thread.spawn(move || started.recv().map(|runtime| runtime.block_on(ended)))?;
         // By default, a busy runtime polls its sockets only after 61 tasks, and says until then that they are empty.
         // An interval of 1 would cost an idle client one more system call for each reply.
-        let new = runtime::Builder::new_current_thread;
-        // with its feature `signal`, tokio may panic here instead of failing
-        let built = catch_unwind(|| new().event_interval(2).enable_all().build());
-        let runtime = built.map_err(|_| io::Error::other("no file descriptor is left"))??;
+        let mut builder = runtime::Builder::new_current_thread();
+        let runtime = builder.event_interval(2).enable_all().build()?;
         let handle = runtime.handle().clone();
         let thread = Some(Arc::new(sender));
         start.send(runtime).map_err(io::Error::other)?;
@@ -133,7 +131,7 @@ impl Future for TokioTimer {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         if self.sleep.deadline().into_std() <= self.runtime.now() {
-            // only the client's task yields: another one may block or leave `block_on`, and then tokio would never wake it
+            // only the client's task yields: another one may block, and then tokio would never wake it
             if IN_CLIENT.try_with(|()| ()).is_ok() {
                 let looking = self.looking.get_or_insert_default();
                 looking.extend(looking.is_empty().then(|| Box::pin(yield_now()) as Task));

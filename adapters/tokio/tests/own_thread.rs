@@ -104,19 +104,15 @@ fn a_timer_fires_only_after_the_runtime_has_polled_its_sockets() {
     }
 }
 
-/// At the end of `block_on`, tokio forgets that its future has yielded.
+/// A caller may block its task while it waits for the timer. Then tokio would never wake it after a yield.
 #[test]
-fn a_timer_survives_the_end_of_block_on() {
+fn a_due_timer_does_not_yield_outside_of_the_task_of_the_client() {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let tokio = builder.enable_all().build().unwrap();
     let runtime = TokioRuntime::with_handle(tokio.handle().clone());
     let mut timer = runtime.timer(runtime.now());
-    let mut is_ready = || {
-        tokio.block_on(poll_fn(|cx| {
-            Poll::Ready(timer.as_mut().poll(cx).is_ready())
-        }))
-    };
-    assert!(is_ready() || is_ready());
+    let first_poll = poll_fn(|cx| Poll::Ready(timer.as_mut().poll(cx)));
+    assert!(tokio.block_on(first_poll).is_ready());
 }
 
 /// With equal numbers, all clients would pause equally long, and split their votes again.
