@@ -91,8 +91,8 @@ impl Deref for Keys {
 }
 
 impl fmt::Display for Keys {
-    /// The keys as text, with escapes for bytes that can't be printed: `` `invoice:1` + `stock:7` ``. Shows eight keys and
-    /// counts the rest, so that they do not hide the end of a message.
+    /// The keys as text, with escapes for combining marks and for bytes that can't be printed: `` `invoice:1` + `stock:7` ``.
+    /// Shows eight keys and counts the rest, so that they do not hide the end of a message.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (position, key) in self.iter().enumerate() {
             if position == 8 {
@@ -160,6 +160,13 @@ mod tests {
     fn bytes_that_are_not_utf_8_show_as_escapes() {
         let keys = Keys::from(Bytes::from_static(b"caf\xe9\n\xc3\xa9"));
         assert_eq!(alloc::format!("{keys}"), r"`caf\xe9\né`");
+    }
+
+    /// The two keys look the same, but are different locks.
+    #[test]
+    fn combining_marks_show_as_escapes() {
+        let keys = Keys::new(["e\u{301}", "\u{e9}"]).unwrap();
+        assert_eq!(alloc::format!("{keys}"), r"`e\u{301}` + `é`");
     }
 
     #[test]
