@@ -165,8 +165,8 @@ mod tests {
     /// The two keys look the same, but are different locks.
     #[test]
     fn combining_marks_show_as_escapes() {
-        let keys = Keys::new(["e\u{301}", "\u{e9}"]).unwrap();
-        assert_eq!(alloc::format!("{keys}"), r"`e\u{301}` + `é`");
+        let shown = Keys::new(["e\u{301}", "\u{e9}"]).map(|it| alloc::format!("{it}"));
+        assert_eq!(shown.as_deref(), Ok(r"`e\u{301}` + `é`"));
     }
 
     #[test]
