@@ -336,10 +336,10 @@ impl Lease {
             // `SET` may have been sent all the same
             RoundAnswer::RaiseCounter(Err(CommandError::NotSent(_))) => return,
             RoundAnswer::Set(Ok(false)) => Ok(AcquireReply::HeldByOther(None)),
-            // its `ZADD` may still succeed, and would look like a grant; the next renewal repairs the node
+            // the node has refused `SET`, but its `ZADD` may succeed and look like a grant
             RoundAnswer::Set(Err(CommandError::Refused(error))) if !error.is_unknown() => {
                 self.upkeep.missing.insert(node);
-                return;
+                return self.renew_early(cx);
             }
             // the node has not set our key, as the answer to `SET` has shown
             RoundAnswer::RaiseCounter(_) if self.upkeep.missing.contains(node) => return,

@@ -1066,6 +1066,24 @@ fn a_late_answer_to_set_decides_whether_a_node_has_our_key() {
     }
 }
 
+#[test]
+fn a_node_that_refuses_set_after_the_grant_is_repaired_early() {
+    let mut world = world_of(&[0, 0, 0], true);
+    let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
+    world.set.acquire(world.now, request).unwrap();
+    let [_, set, count] =
+        [Operation::Clock, Operation::Set, Operation::RaiseCounter].map(|it| world.command(it));
+    world.answer(0, &count, Said::Done);
+    world.answer(1, &count, Said::Done);
+    acquired(world.event());
+    world.answer(2, &set, failed("OOM command not allowed"));
+    world.answer(2, &count, failed("NOSCRIPT"));
+    world.no_event();
+    world.run_to(10_000);
+    assert_eq!(world.now, at(20));
+    assert_eq!(world.command(Operation::Extend).to, nodes(&[0, 1, 2]));
+}
+
 /// The user of the slowest node may raise the counters, but has no permission for this key.
 #[test]
 fn closing_does_not_name_a_node_that_has_refused_set_late() {
