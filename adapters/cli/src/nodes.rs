@@ -288,7 +288,12 @@ fn has_stray_character(name: &str) -> bool {
     name.char_indices().any(|(at, it)| {
         // Rust escapes combining marks too, but many scripts need them after a letter
         let is_mark = at > 0 && it.general_category_group() == GeneralCategoryGroup::Mark;
-        matches!(it, ',' | ';' | '#') || (it.escape_debug().len() > 1 && !is_mark)
+        // these marks never show (Unicode's `Default_Ignorable_Code_Point`); most are variation selectors
+        let is_hidden = matches!(
+            u32::from(it),
+            0x34f | 0x17b4..=0x17b5 | 0x180b..=0x180f | 0xfe00..=0xfe0f | 0xe_0100..=0xe_01ef
+        );
+        matches!(it, ',' | ';' | '#') || is_hidden || (it.escape_debug().len() > 1 && !is_mark)
     })
 }
 

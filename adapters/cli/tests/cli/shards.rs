@@ -176,6 +176,7 @@ fn a_stray_character_in_the_name_of_a_shard_is_refused() {
         "eu=a us=b #ap=c",
         "eu\u{200b}=a us=b",
         "\u{301}eu=a us=b",
+        "eu\u{fe0f}=a us=b",
     ] {
         let mut command = quorlock();
         command
