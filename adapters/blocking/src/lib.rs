@@ -16,6 +16,7 @@ pub use quorlock_tokio::*;
 /// all clones are the same client.
 ///
 /// A client on a runtime of yours works too, but do not call it from a thread of that runtime: the call could wait without end.
+/// While that runtime is blocked, time limits and the notice of a loss are late.
 #[derive(Clone, Debug)]
 pub struct BlockingClient(quorlock_tokio::Client);
 

@@ -54,7 +54,8 @@ impl TokioRuntime {
     }
 
     /// The runtime of the calling task, without a thread of its own. If tasks of that runtime block or compute for long, the
-    /// client may fail to renew its leases. I/O and time must be enabled (`enable_all`).
+    /// client may fail to renew its leases. Time limits and the notice of a loss are then late too, but `is_held` stays right.
+    /// I/O and time must be enabled (`enable_all`).
     ///
     /// # Errors
     /// The caller is not in a tokio runtime.
