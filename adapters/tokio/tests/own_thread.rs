@@ -104,7 +104,7 @@ fn a_timer_fires_only_after_the_runtime_has_polled_its_sockets() {
     }
 }
 
-/// A caller may block its task while it waits for the timer. Then tokio would never wake it after a yield.
+/// A caller may block its task while it waits for the timer. If the timer yielded, tokio would never wake that task.
 #[test]
 fn a_due_timer_does_not_yield_outside_of_the_task_of_the_client() {
     let mut builder = tokio::runtime::Builder::new_current_thread();

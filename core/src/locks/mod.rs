@@ -755,7 +755,7 @@ impl Locks {
         let given_up = self.cx.nodes.unconfirmed(self.cx.now);
         let unconfirmed = unconfirmed.fold(given_up, NodeSet::union);
         self.cx.report_all_releases();
-        // nothing is sent any more, so keys that are left stay until they expire
+        // no release is sent again, so keys that are left stay until they expire
         self.cx.releases = Slab::default();
         self.cx.nodes.timers = Timers::default();
         self.queues = KeyQueues::default();

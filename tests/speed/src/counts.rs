@@ -118,7 +118,7 @@ fn instructions(nodes: usize, tasks: usize, pairs: usize) -> f64 {
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])
         .args([
-            // no wildcards: the names of generic functions contain those of their closures, and would toggle it back
+            // Each match toggles the counting. A wildcard would also match generic functions that take a closure of `answer`.
             "--toggle-collect=quorlock_speed::in_memory::answer",
             "--collect-atstart=yes",
         ])

@@ -1,6 +1,6 @@
 //! hiredis for the benchmark: its reader, with and without reply objects, and its command formatter.
 //!
-//! It needs Debian's package `libhiredis-dev`. Without it, [`VERSION`] is `None`.
+//! `pkg-config` must find the library; Debian has it in `libhiredis-dev`. Without it, [`VERSION`] is `None`.
 
 #[cfg(hiredis)]
 mod linked;
