@@ -5,8 +5,8 @@ use core::assert_matches;
 use quorlock_core::commands::{ClockSample, NodeState, Operation, ServerInfo};
 use quorlock_core::event::{AcquireFailure, Closed, Verdict};
 use quorlock_core::{
-    AcquireRequest, Config, Detached, Event, Fairness, Fencing, FencingToken, Instant, NodeId,
-    Owner, Problem, Quorum, Replication, RestartCheck, Ttl, Wait,
+    AcquireRequest, Config, Detached, Event, Fairness, Fencing, FencingToken, Instant, LockId,
+    NodeId, Owner, Problem, Quorum, Replication, RestartCheck, Ttl, Wait,
 };
 
 use crate::support::told::{asks_by, free};
@@ -753,8 +753,18 @@ fn a_round_that_waits_for_its_first_node_proposes_by_its_clock() {
 /// The commands of the first round: the time, the lock and the counter.
 fn plain_round(world: &mut World) -> [Command; 3] {
     world.acquire(Wait::Try);
-    [Operation::Clock, Operation::Set, Operation::RaiseCounter]
-        .map(|operation| world.command(operation))
+    plain_commands(world)
+}
+
+/// Like [`plain_round`], for a lease of 10 s. Also returns the lock.
+fn plain_round_of_long_lease(world: &mut World) -> (LockId, [Command; 3]) {
+    let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
+    let lock = world.set.acquire(world.now, request).unwrap();
+    (lock, plain_commands(world))
+}
+
+fn plain_commands(world: &mut World) -> [Command; 3] {
+    [Operation::Clock, Operation::Set, Operation::RaiseCounter].map(|it| world.command(it))
 }
 
 /// The client's clock may have stepped forward meanwhile. Only a script refuses a token that is far ahead of the server's clock.
@@ -987,10 +997,7 @@ fn a_node_that_has_our_key_but_a_higher_counter_is_released() {
 #[test]
 fn a_node_that_refuses_our_token_after_the_grant_is_repaired_early() {
     let mut world = world_of(&[0, 0, 0], true);
-    let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
-    world.set.acquire(world.now, request).unwrap();
-    let [_, set, count] =
-        [Operation::Clock, Operation::Set, Operation::RaiseCounter].map(|it| world.command(it));
+    let (_, [_, set, count]) = plain_round_of_long_lease(&mut world);
     world.answer(2, &set, held(10_000));
     let script = world.command(Operation::Acquire);
     world.answer(0, &count, Said::Done);
@@ -1041,10 +1048,7 @@ fn a_node_with_another_owner_is_not_released() {
 fn a_late_answer_to_set_decides_whether_a_node_has_our_key() {
     for (answer, has_key) in [(Said::Done, true), (held(500), false)] {
         let mut world = world_of(&[0, 0, 0], true);
-        let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
-        let lock = world.set.acquire(world.now, request).unwrap();
-        let [_, set, count] =
-            [Operation::Clock, Operation::Set, Operation::RaiseCounter].map(|it| world.command(it));
+        let (lock, [_, set, count]) = plain_round_of_long_lease(&mut world);
         world.answer(0, &count, Said::Done);
         world.answer(1, &count, Said::Done);
         acquired(world.event());
@@ -1069,10 +1073,7 @@ fn a_late_answer_to_set_decides_whether_a_node_has_our_key() {
 #[test]
 fn a_node_that_refuses_set_after_the_grant_is_repaired_early() {
     let mut world = world_of(&[0, 0, 0], true);
-    let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
-    world.set.acquire(world.now, request).unwrap();
-    let [_, set, count] =
-        [Operation::Clock, Operation::Set, Operation::RaiseCounter].map(|it| world.command(it));
+    let (_, [_, set, count]) = plain_round_of_long_lease(&mut world);
     world.answer(0, &count, Said::Done);
     world.answer(1, &count, Said::Done);
     acquired(world.event());
