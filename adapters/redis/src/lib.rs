@@ -156,27 +156,23 @@ fn runtime_for_redis_rs() -> io::Result<Handle> {
     Ok(handle.clone())
 }
 
-/// The URL without options, and without TLS. It only serves as a name, so it must not need the feature `tls`.
-fn plain_url(url: &str) -> String {
-    let socket = redis::parse_redis_url(url).filter(|it| it.scheme().ends_with("unix"));
-    if let Some(socket) = socket {
-        return format!("unix://{}", socket.path());
-    }
-    let Some((scheme, rest)) = url.split_once("://") else {
-        return url.to_owned();
+/// The address and the database of a URL, as redis-rs reads them. The result only serves as a name, so it must not need the feature
+/// `tls`. Any other text stays as it is.
+fn plain_url(text: &str) -> String {
+    let Some(url) = redis::parse_redis_url(text) else {
+        return text.to_owned();
     };
-    // redis-rs accepts a user without a password, or with an empty one
-    let user = rest.split_once(":@").filter(|it| !it.1.contains('@'));
-    let user = user.or_else(|| rest.split_once('@'));
-    let user = user.filter(|(it, _)| !it.contains([':', '?', '&']));
-    let rest = user.map_or(rest, |it| it.1);
-    // an `@` may be the end of a password, which may contain `?` and `#`
-    let options = rest.find(['?', '#']).map(|at| rest.split_at(at));
-    let rest = options
-        .filter(|(_, it)| !it.contains('@'))
-        .map_or(rest, |it| it.0);
-    let scheme = scheme.replace("rediss", "redis");
-    format!("{}://{rest}", scheme.replace("valkeys", "valkey"))
+    if url.scheme().ends_with("unix") {
+        return format!("unix://{}", url.path());
+    }
+    // before such an `@`, redis-rs may have taken the start of a password for the host or the port
+    let mut after_host = [Some(url.path()), url.query(), url.fragment()].into_iter();
+    let has_late_at = after_host.any(|part| part.is_some_and(|it| it.contains('@')));
+    let Some(host) = url.host_str().filter(|_| !has_late_at) else {
+        return text.to_owned();
+    };
+    let (port, database) = (url.port().unwrap_or(6379), url.path().trim_matches('/'));
+    format!("redis://{host}:{port}/{database}")
 }
 
 /// A runtime that opens no sockets. It looks a connection up by its name, as if that were the path of a Unix socket.

@@ -227,6 +227,14 @@ fn the_name_of_a_connection_may_be_any_url_of_redis_rs() {
         ("unix://localhost/run/a.sock", "/run/a.sock"),
         ("unix:/run/a.sock?pass=se@cret", "/run/a.sock"),
         ("valkey+unix:///run/a.sock", "/run/a.sock"),
+        ("redis://host/2/", "host:6379/2"),
+        ("redis://host:/", "host:6379"),
+        ("REDISS://[::1]:7000//2", "[::1]:7000/2"),
+        ("redis://user&co@host", "host:6379"),
+        // redis-rs would take `user:12` for the address
+        ("redis://user:12#secret@host", "host:6379"),
+        ("redis://user:12?secret@host", "host:6379"),
+        ("redis://user:12/secret@host", "host:6379"),
     ] {
         let mut errors = VecDeque::new();
         errors.resize_with(1_000, || Err((ErrorKind::Io, "refused").into()));
