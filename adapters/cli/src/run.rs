@@ -385,10 +385,13 @@ async fn warn_of_own_lock(keys: &Keys, permits: Option<u32>, report: &Report) ->
 }
 
 fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
+    let has = |refusal: &Refusal, problem| refusal.problems.iter().any(|(_, it)| *it == problem);
+    let was_late = matches!(error, AcquireError::Expired { .. })
+        || matches!(error, AcquireError::Deadline { refusal } if has(refusal, Problem::GrantTooLate));
     let exit = match error {
         AcquireError::BadKeys(_) | AcquireError::BadRequest { .. } => Exit::USAGE,
         // no other client has kept us from the lock, so `-E 0` must not turn this into a success
-        AcquireError::Expired { .. } if args.ticket.is_none() => Exit::LOST,
+        _ if was_late && args.ticket.is_none() => Exit::LOST,
         AcquireError::Contended { .. }
         | AcquireError::Deadline { .. }
         | AcquireError::Expired { .. } => args.conflict_exit_code.map_or(Exit::NOT_YET, Exit::new),
@@ -398,8 +401,8 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
         | AcquireError::Unreachable { .. } => Exit::UNAVAILABLE,
     };
     // the client knows the reason only after its time to connect, which may be longer than this wait
-    let is_connecting = matches!(error, AcquireError::Unreachable { refusal }
-        if refusal.problems.iter().any(|(_, it)| *it == Problem::Connecting));
+    let is_connecting =
+        matches!(error, AcquireError::Unreachable { refusal } if has(refusal, Problem::Connecting));
     let mut error = match (error, args.permits) {
         (AcquireError::Contended { .. }, Some(permits)) => {
             format!("got none of the {permits} permits of {keys}: {error}")

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 
 use super::support::{
     Marks, Running, assert_empty, hold_key, named, outcome, pttl, quorlock, quorlock_on, run_on,
-    through, wait_until,
+    run_preloaded, through, wait_for_key, wait_for_stop, wait_until,
 };
 
 #[test]
@@ -413,4 +413,33 @@ fn a_node_that_is_still_connecting_does_not_hide_a_holder() {
     let urls = [fleet[0].url(), fleet[1].url(), distant.url()];
     let told = outcome(run_on(&urls, &["-n", "key", "true"]));
     assert_eq!(told.code(), 75, "{}", told.stderr);
+}
+
+/// No host has run the program, so `-E 0` must not report success.
+#[test]
+fn a_grant_that_is_read_after_its_lease_is_a_loss_and_no_conflict() {
+    let source = r#"
+        #define _GNU_SOURCE
+        #include <signal.h>
+        #include <string.h>
+        #include <sys/socket.h>
+
+        ssize_t send(int socket, const void *bytes, size_t length, int flags) {
+            static int has_stopped;
+            ssize_t sent = sendto(socket, bytes, length, flags, 0, 0);
+            if (memmem(bytes, length, "paused", 6) && !has_stopped++) raise(SIGSTOP);
+            return sent;
+        }"#;
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let words = ["-n", "-E", "0", "--ttl", "2s", "paused", "echo", "ran"];
+    let running = Running::start(run_preloaded(&fleet, &marks, source, &words));
+    wait_for_stop(running.pid());
+    wait_for_key(&fleet, "paused");
+    wait_until("the end of the lease", || {
+        (pttl(&fleet[0], "paused") < 0).then_some(())
+    });
+    running.signal(Signal::CONT);
+    let ran = running.finish();
+    assert_eq!((ran.code(), &*ran.stdout), (74, ""), "{}", ran.stderr);
 }
