@@ -84,7 +84,7 @@ impl Supervisor {
             }
         }
         if self.keeper.has_ended() {
-            return Poll::Ready(keeper_died(false, None));
+            return Poll::Ready(self.keeper.failure(false, None));
         }
         Poll::Pending
     }
@@ -179,7 +179,7 @@ impl Supervisor {
                     Some(FromKeeper::Failed(number)) => cause = Some(io::Error::from_raw_os_error(number)),
                     None => {
                         self.keeper.kill_what_it_left(report).await;
-                        return Err(keeper_died(was_started, cause));
+                        return Err(self.keeper.failure(was_started, cause));
                     }
                 },
                 signals = next_signals(&self.signals_came, &mut self.signals) => self.pass_on(signals, was_started).await?,
@@ -211,24 +211,6 @@ impl Supervisor {
         }
         Ok(())
     }
-}
-
-/// The error after the death of the keeper. `was_started` is true if `quorlock` has told it to start the command. `cause` is the
-/// error that the keeper has reported.
-fn keeper_died(was_started: bool, cause: Option<io::Error>) -> Failed {
-    let fate = if was_started { "killed" } else { "not started" };
-    let exit = if cause.is_some() && !was_started {
-        Exit::SYSTEM
-    } else {
-        Exit::by_signal(Signal::KILL.as_raw())
-    };
-    let end = cause.map_or_else(|| "has died".to_owned(), |it| format!("has failed: {it}"));
-    Failed::new(
-        exit,
-        format_args!(
-            "the command was {fate}, because the process that watches it (lock-keeper) {end}"
-        ),
-    )
 }
 
 /// The terminal as it was before the command. A command that is killed may leave it without echo. The shell restores the terminal

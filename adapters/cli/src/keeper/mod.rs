@@ -75,6 +75,8 @@ pub(crate) fn run_helper() -> Option<Result<Exit, Failed>> {
 pub(crate) struct Keeper {
     /// `None` after the keeper has ended.
     pid: Option<Pid>,
+    /// The keeper has ended with an error status, and not by a signal.
+    has_failed: bool,
     /// Processes that a script has started before it became `quorlock` by `exec`. They do not belong to the command. Each
     /// has its start time, because a step of the command may get the id later.
     inherited: Vec<(Pid, u64)>,
@@ -115,6 +117,7 @@ impl Keeper {
         let (news, orders) = tokio::net::UnixStream::from_std(ours)?.into_split();
         Ok(Self {
             pid: Some(Pid::from_child(&process)),
+            has_failed: false,
             inherited,
             job,
             orders,
@@ -164,6 +167,7 @@ impl Keeper {
                         let _ = kill_process(pid, Signal::CONT);
                     } else {
                         self.pid = None;
+                        self.has_failed = status.exit_status().is_some_and(|it| it != 0);
                     }
                 }
                 Ok(Some(_)) => {}
@@ -176,6 +180,24 @@ impl Keeper {
     /// Whether [`tend_children`](Self::tend_children) has seen the end of the keeper.
     pub(crate) const fn has_ended(&self) -> bool {
         self.pid.is_none()
+    }
+
+    /// The error after the end of the keeper. `was_started` is true if `quorlock` has told it to start the command. `cause` is the
+    /// error that the keeper has reported.
+    pub(crate) fn failure(&self, was_started: bool, cause: Option<io::Error>) -> Failed {
+        let fate = if was_started { "killed" } else { "not started" };
+        let exit = if (cause.is_some() || self.has_failed) && !was_started {
+            Exit::SYSTEM
+        } else {
+            Exit::by_signal(Signal::KILL.as_raw())
+        };
+        let end = cause.map_or_else(|| "has died".to_owned(), |it| format!("has failed: {it}"));
+        Failed::new(
+            exit,
+            format_args!(
+                "the command was {fate}, because the process that watches it (lock-keeper) {end}"
+            ),
+        )
     }
 
     /// Returns a function that kills the processes of the command, in case the keeper does not. It leaves the keeper alive, to

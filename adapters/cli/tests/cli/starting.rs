@@ -7,7 +7,9 @@ use quorlock_tests::servers::Fleet;
 use quorlock_tests::turn;
 use serde_json::json;
 
-use super::support::{Marks, Running, assert_empty, outcome, run_preloaded, wait_for_key};
+use super::support::{
+    Marks, Running, assert_empty, hold_key, outcome, run_preloaded, wait_for_key,
+};
 use super::terminal::Shell;
 
 /// A `quorlock run` that runs the C statements `instead` when the process `parent` starts a child other than the witness.
@@ -357,10 +359,10 @@ fn the_command_does_not_start_while_the_job_is_suspended() {
     assert_eq!(shell.marks().wait_for("done"), "fg\ncommand\n");
 }
 
-/// As systemd does with `SystemCallFilter=~@resources`.
-#[test]
-fn the_command_runs_although_a_filter_kills_each_process_that_sets_a_priority() {
+/// The source of a library that makes the kernel answer one system call with this `action`; see seccomp(2).
+fn filter_of(call: &str, action: &str) -> String {
     let source = r"
+        #include <errno.h>
         #include <linux/filter.h>
         #include <linux/seccomp.h>
         #include <stdlib.h>
@@ -370,15 +372,36 @@ fn the_command_runs_although_a_filter_kills_each_process_that_sets_a_priority() 
         __attribute__((constructor)) static void filter(void) {
             struct sock_filter steps[] = {
                 BPF_STMT(BPF_LD | BPF_W | BPF_ABS, 0),
-                BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_setpriority, 0, 1),
-                BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_KILL_PROCESS),
+                BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, CALL, 0, 1),
+                BPF_STMT(BPF_RET | BPF_K, ACTION),
                 BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
             };
             struct sock_fprog program = {4, steps};
             if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) || prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program)) abort();
         }";
+    source.replace("CALL", call).replace("ACTION", action)
+}
+
+/// Status 137 would look like a kill for lack of memory. Only the keeper needs this call.
+#[test]
+fn a_keeper_that_lacks_a_system_call_is_a_failure_of_the_system() {
     let (fleet, marks) = (Fleet::start(1), Marks::new());
-    let command = run_preloaded(&fleet, &marks, source, &["key", "echo", "ran"]);
+    let source = filter_of("SYS_timerfd_create", "SECCOMP_RET_ERRNO | EPERM");
+    // the keeper fails before or after the grant of a free lock, and always during the wait for a held one
+    for _ in 0..2 {
+        let ran = outcome(run_preloaded(&fleet, &marks, &source, &["key", "echo"]));
+        assert_eq!((ran.code(), &*ran.stdout), (71, ""), "{}", ran.stderr);
+        assert!(ran.stderr.contains("not permitted"), "{}", ran.stderr);
+        hold_key(&fleet[0]);
+    }
+}
+
+/// As systemd does with `SystemCallFilter=~@resources`.
+#[test]
+fn the_command_runs_although_a_filter_kills_each_process_that_sets_a_priority() {
+    let source = filter_of("SYS_setpriority", "SECCOMP_RET_KILL_PROCESS");
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let command = run_preloaded(&fleet, &marks, &source, &["key", "echo", "ran"]);
     let ran = outcome(command);
     assert_eq!((ran.code(), &*ran.stdout), (0, "ran\n"), "{}", ran.stderr);
 }
