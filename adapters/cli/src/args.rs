@@ -112,18 +112,18 @@ impl Cli {
 
     /// Checks KEY, CMD and the TLS options, and applies the options that stand for other ones.
     fn normalize(mut self, line: &[OsString]) -> Result<Self, &'static str> {
-        let (nodes, error) = match &self.command {
-            Action::Arm(arm) => (&arm.nodes, None),
-            Action::List(list) => (&list.ask.nodes, stray(list.pattern.as_bytes())),
+        let (nodes, words): (_, Vec<&[u8]>) = match &self.command {
+            Action::Arm(arm) => (&arm.nodes, Vec::new()),
+            Action::List(list) => (&list.ask.nodes, vec![list.pattern.as_bytes()]),
             Action::Run(run) => {
                 let keys = run.key.iter().chain(&run.keys).map(|key| &**key);
                 let program = run.command.first().map(|it| it.as_bytes());
-                (&run.nodes, keys.chain(program).find_map(stray))
+                (&run.nodes, keys.chain(program).collect())
             }
-            Action::Status(status) => (&status.ask.nodes, status.key.as_deref().and_then(stray)),
-            Action::Unlock(lock) | Action::Watch(lock) => (&lock.ask.nodes, stray(&lock.key)),
+            Action::Status(it) => (&it.ask.nodes, it.key.as_deref().into_iter().collect()),
+            Action::Unlock(lock) | Action::Watch(lock) => (&lock.ask.nodes, vec![&lock.key]),
         };
-        if let Some(error) = nodes.stray_secret().or(error) {
+        if let Some(error) = nodes.stray_secret(&words) {
             return Err(error);
         }
         if let Action::Run(run) = &mut self.command {
@@ -165,14 +165,21 @@ fn refusal(text: impl Display) -> clap::Error {
 }
 
 impl NodeArgs {
-    /// The error if a TLS option has a ticket or the URL of a node as its value. A later error would show that value.
-    fn stray_secret(&self) -> Option<&'static str> {
+    /// The error if one of `words`, or the value of a TLS option, is a ticket or the URL of a node. A later error would show it.
+    fn stray_secret(&self, words: &[&[u8]]) -> Option<&'static str> {
         let files = [&self.ca_file, &self.cert_file, &self.key_file]
             .into_iter()
             .flatten();
         let files = files.map(|it| it.as_os_str().as_bytes());
         let values = files.chain(self.server_name.as_deref().map(str::as_bytes));
-        values.filter_map(stray).find(|it| *it != STRAY_PEM)
+        let in_option = values.filter_map(stray).find(|it| *it != STRAY_PEM);
+        // `user:alice@example.com` may be a key, but not after `--node user:alice@host`
+        let mut logins = self.nodes.iter().filter_map(|it| it.get(..=it.rfind('@')?));
+        let repeats_login =
+            logins.any(|it| words.iter().any(|word| word.starts_with(it.as_bytes())));
+        in_option
+            .or_else(|| words.iter().copied().find_map(stray))
+            .or(repeats_login.then_some(STRAY_URL))
     }
 }
 

@@ -180,7 +180,9 @@ pub(crate) struct PasswordFile {
 impl PasswordFile {
     fn open(path: PathBuf, username: Option<String>) -> Result<Self, Failed> {
         let password = read_password(&path).map_err(|error| {
-            Failed::usage(if path.is_absolute() || path.exists() {
+            // a password in base64 may begin with `/`
+            let has_folder = path.parent().is_some_and(|it| it != "/" && it.is_dir());
+            Failed::usage(if has_folder || path.exists() {
                 format!("{}: {error}", path.display())
             } else {
                 // the user may have given the password itself

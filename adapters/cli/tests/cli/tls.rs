@@ -241,9 +241,12 @@ fn a_password_comes_from_a_file() {
         !inner.contains(&file) && !inner.contains("QUORLOCK_USER"),
         "{inner}"
     );
-    let missing = outcome(run_on(&url, &["--password-file", "/none", "key", "echo"]));
+    let missing = outcome(run_on(
+        &url,
+        &["--password-file", "/dev/none", "key", "echo"],
+    ));
     assert_eq!(missing.code(), 64, "{}", missing.stderr);
-    assert!(missing.stderr.contains("/none"), "{}", missing.stderr);
+    assert!(missing.stderr.contains("/dev/none"), "{}", missing.stderr);
 }
 
 /// The file is empty while it is rewritten, then it is missing, and then it has a new password.
@@ -399,6 +402,8 @@ fn a_password_in_the_wrong_place_is_not_shown() {
             "once for each",
         ),
         ("run -n --node URL :s3cret@host key true", "once for each"),
+        ("status --node u:s3cret@a u:s3cret@b", "once for each"),
+        ("run --node u:s3cret@a u:s3cret@b:1 true", "once for each"),
         ("status --node URL URL,URL", "once for each"),
         ("status --node URL redis://u:a/s3cret@h:x", "once for each"),
         ("status --node URL a=redis://u:a/s3cret@h", "once for each"),
@@ -428,6 +433,11 @@ fn a_password_in_the_wrong_place_is_not_shown() {
             "before each node",
         ),
         ("status --node a --password-file s3cret", "name of a file"),
+        ("status --node a --password-file /s3cret", "name of a file"),
+        (
+            "status --node a --password-file /a/s3cret",
+            "name of a file",
+        ),
         ("status --node URL --password-file /dev/null", "both a URL"),
         ("status --key-file -----BEGIN_s3cret", "name of a file"),
         (
