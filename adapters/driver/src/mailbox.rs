@@ -63,6 +63,19 @@ impl Inbox {
         mem::replace(&mut locked(&self.0).submissions, empty)
     }
 
+    /// Takes the releases, and leaves the acquisitions.
+    pub(crate) fn take_releases(&self) -> Vec<LockId> {
+        let mut releases = Vec::new();
+        locked(&self.0).submissions.retain(|it| match it {
+            Submission::Acquire(..) => true,
+            Submission::Release(lock) => {
+                releases.push(*lock);
+                false
+            }
+        });
+        releases
+    }
+
     pub(crate) fn set_open(&self, is_open: bool) {
         locked(&self.0).is_open = is_open;
     }

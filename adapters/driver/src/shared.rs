@@ -392,6 +392,14 @@ impl ClientState {
         Some(has_taken_all && connections.iter().all(Transport::is_sent))
     }
 
+    /// Passes only the releases in the inbox to the core, because the task ends. An acquisition would leave its key behind.
+    pub(crate) fn start_last_releases(&self) {
+        let mut shared = self.lock();
+        for lock in self.inbox.take_releases() {
+            _ = shared.core.release(self.now(), lock);
+        }
+    }
+
     /// Sends what it can at once. Then blocks the thread until everything is sent, or until the `deadline`.
     pub(crate) fn flush(&self, deadline: Monotonic) {
         block_until(deadline, || self.send() == Some(true));

@@ -458,10 +458,10 @@ fn place(connections: &mut Vec<Transport>, node: NodeId, address: Address, large
 }
 
 impl Drop for Driver {
-    /// If the runtime was dropped before the client was closed, this sends the releases of dropped guards, and tells all waiting
-    /// tasks.
+    /// If the runtime was dropped before the client was closed, this sends the pending releases, and tells all waiting tasks.
     fn drop(&mut self) {
         if !thread::panicking() {
+            self.client.start_last_releases();
             self.client.flush(Monotonic::now());
         }
         let unconfirmed = NodeSet::first(self.client.names().len());

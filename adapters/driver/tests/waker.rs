@@ -473,6 +473,20 @@ fn requests_and_releases_in_the_inbox_end_with_the_task() {
 }
 
 #[test]
+fn a_task_that_ends_sends_the_releases_in_its_inbox_but_no_request() {
+    for releases in [false, true] {
+        let (runtime, client, mut task, mut guards) = busy();
+        task.settle();
+        runtime.with(|it| it.writes = 0);
+        let _caller = Polled::start(client.lock("a").acquire());
+        let _release = releases.then(|| Polled::start(guards.remove(0).release()));
+        assert_eq!(runtime.with(|it| it.writes), 0);
+        drop(task);
+        assert_eq!(runtime.with(|it| it.writes), usize::from(releases));
+    }
+}
+
+#[test]
 fn a_lock_that_is_lost_with_the_task_gets_no_ticket() {
     let (_runtime, _client, task, guard) = start();
     drop(task);
