@@ -430,6 +430,8 @@ impl ClientState {
         if (shared.is_quiet || !shared.has_several_locks()) && shared.needs_task(now) {
             shared.is_quiet = false;
             drop(shared);
+            // tasks must learn that a lock has ended before a node gets its release
+            wake(&mut wakers);
             is_sent = self.send() == Some(true);
             shared = self.lock();
         }

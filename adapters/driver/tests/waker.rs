@@ -486,6 +486,30 @@ fn a_task_that_ends_sends_the_releases_in_its_inbox_but_no_request() {
     }
 }
 
+/// Another client may get the lock as soon as a node has the release.
+#[test]
+fn a_dropped_guard_wakes_its_watchers_before_it_writes_the_release() {
+    /// Notes the number of writes at the time of its wake-up.
+    struct Watcher(ByHand, Mutex<Option<usize>>);
+
+    impl Wake for Watcher {
+        fn wake(self: Arc<Self>) {
+            *self.1.lock().unwrap() = Some(self.0.with(|it| it.writes));
+        }
+    }
+
+    let (runtime, _client, _task, guard) = start();
+    let watcher = Arc::new(Watcher(runtime.clone(), Mutex::default()));
+    let waker = Waker::from(Arc::clone(&watcher));
+    let mut lost = pin!(guard.lost());
+    let first = lost.as_mut().poll(&mut Context::from_waker(&waker));
+    assert!(first.is_pending());
+    runtime.with(|it| it.writes = 0);
+    drop(guard);
+    assert_eq!(*watcher.1.lock().unwrap(), Some(0));
+    assert_eq!(runtime.with(|it| it.writes), 1);
+}
+
 #[test]
 fn a_lock_that_is_lost_with_the_task_gets_no_ticket() {
     let (_runtime, _client, task, guard) = start();
