@@ -528,10 +528,12 @@ impl LockStatus {
         own.any(|it| it.left.is_none_or(|left| left > span))
     }
 
-    /// The owners on all nodes. Values that are not from quorlock are left out.
-    fn owners(&self) -> HashSet<Owner> {
+    /// The owners on all nodes, each once and in the order of the nodes. Values that are not from quorlock are left out.
+    fn owners(&self) -> Vec<Owner> {
+        let mut seen = HashSet::new();
         self.stored()
             .filter_map(|it| Owner::from_text(it.owner.as_ref()?))
+            .filter(|it| seen.insert(*it))
             .collect()
     }
 }
