@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use bytes::{Buf, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
-use quorlock_core::{Backoff, Conn, Credentials, Output};
+use quorlock_core::{Backoff, Conn, CoreClient, Credentials, Output};
 
 use crate::address::{Lookups, Rotation};
 use crate::log;
@@ -68,11 +68,11 @@ pub(crate) struct Transport {
     /// Whether the futures above were polled since the task was woken.
     looked: bool,
     /// Bytes that were read, for the core.
-    pub(crate) input: BytesMut,
+    input: BytesMut,
     /// Bytes that the socket has not accepted yet.
-    pub(crate) output: BytesMut,
+    output: BytesMut,
     /// Events that the core does not know yet.
-    pub(crate) news: TransportEvents,
+    news: TransportEvents,
     /// Why writing has failed. The connection still reads to the end, because a server that refuses a client sends the
     /// reason before it closes.
     broken: Option<io::Error>,
@@ -106,16 +106,16 @@ enum SocketState {
 /// What has happened to a connection, in the order in which the core must learn it. The [input](Transport::input) comes after
 /// `connected`.
 #[derive(Debug, Default)]
-pub(crate) struct TransportEvents {
-    pub(crate) timeout_reason: Option<String>,
-    pub(crate) credentials: Option<Credentials>,
+struct TransportEvents {
+    timeout_reason: Option<String>,
+    credentials: Option<Credentials>,
     /// The name for the primary in errors, if sentinels have found it. The name of the node has only the address of a sentinel.
-    pub(crate) primary: Option<String>,
-    pub(crate) connected: bool,
-    pub(crate) probed: bool,
-    pub(crate) failed: Option<String>,
+    primary: Option<String>,
+    connected: bool,
+    probed: bool,
+    failed: Option<String>,
     /// The sentinels have named another primary.
-    pub(crate) moved: Option<String>,
+    moved: Option<String>,
 }
 
 impl Transport {
@@ -379,9 +379,40 @@ impl Transport {
         self.output.is_empty() || !matches!(self.state, SocketState::Up(_))
     }
 
-    /// Returns the events that the core does not know yet.
-    pub(crate) fn take_news(&mut self) -> TransportEvents {
-        mem::take(&mut self.news)
+    /// Tells the core what has happened since the last call, and passes it the input.
+    pub(crate) fn report_to(&mut self, core: &mut CoreClient, now: quorlock_core::Instant) {
+        let Some(conn) = self.conn else {
+            return;
+        };
+        let news = mem::take(&mut self.news);
+        if let Some(reason) = news.timeout_reason {
+            core.set_timeout_reason(conn, &reason);
+        }
+        if let Some(credentials) = news.credentials {
+            core.set_credentials(now, conn.node(), credentials);
+        }
+        if let Some(primary) = news.primary {
+            core.set_server_name(conn, &primary);
+        }
+        if news.connected {
+            core.handle_connected(now, conn);
+        }
+        if !self.input.is_empty() {
+            core.handle_input(now, conn, &self.input);
+            self.input.clear();
+        }
+        if news.probed {
+            core.handle_probed(now, conn);
+        }
+        if let Some(reason) = news.failed {
+            core.handle_disconnected(now, conn, &reason);
+        }
+        if let Some(reason) = news.moved {
+            core.handle_moved(now, conn, &reason);
+        }
+        if self.takes_output() {
+            core.handle_writable(conn);
+        }
     }
 
     fn stop_writing(&mut self, error: io::Error) {
@@ -520,7 +551,7 @@ mod tests {
     fn receive(connection: &mut Transport) -> TransportEvents {
         let mut cx = Context::from_waker(Waker::noop());
         connection.receive(&mut cx, &mut vec![0; 16 * 1024], Instant::now());
-        connection.take_news()
+        mem::take(&mut connection.news)
     }
 
     /// Returns whether the socket has accepted bytes.
@@ -609,7 +640,7 @@ mod tests {
             }));
             connection.wake();
             connection.receive(&mut cx, &mut vec![0; CHUNK.len()], now);
-            if let Some(reason) = connection.take_news().failed {
+            if let Some(reason) = connection.news.failed.take() {
                 assert!(reason.contains("far more than"), "{reason}");
                 return count;
             }

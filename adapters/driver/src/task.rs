@@ -20,7 +20,7 @@ use std::thread;
 use std::time::Instant as Monotonic;
 
 use quorlock_core::event::Closed;
-use quorlock_core::{CoreClient, Event, Instant, Keys, NodeId, NodeSet, Output};
+use quorlock_core::{Event, Instant, Keys, NodeId, NodeSet, Output};
 
 use crate::address::Address;
 use crate::connection::Transport;
@@ -190,7 +190,7 @@ impl Driver {
             .empty_inbox(&mut shared, now, &mut effects.wakers);
         let knew_all_slots = shared.core.knows_all_slots();
         for connection in &mut *connections {
-            pass_news(&mut shared.core, now, connection);
+            connection.report_to(&mut shared.core, now);
         }
         let read = connections.iter().all(Transport::is_read);
         // While the core has events or commands, `poll_timeout` returns `now`, which hides the real timeout. So also use the
@@ -408,42 +408,6 @@ impl Future for Driver {
         }
         cx.waker().wake_by_ref();
         Poll::Pending
-    }
-}
-
-/// Tells the core what has happened to a connection.
-fn pass_news(core: &mut CoreClient, now: Instant, connection: &mut Transport) {
-    let Some(conn) = connection.conn else {
-        return;
-    };
-    let news = connection.take_news();
-    if let Some(reason) = news.timeout_reason {
-        core.set_timeout_reason(conn, &reason);
-    }
-    if let Some(credentials) = news.credentials {
-        core.set_credentials(now, conn.node(), credentials);
-    }
-    if let Some(primary) = news.primary {
-        core.set_server_name(conn, &primary);
-    }
-    if news.connected {
-        core.handle_connected(now, conn);
-    }
-    if !connection.input.is_empty() {
-        core.handle_input(now, conn, &connection.input);
-        connection.input.clear();
-    }
-    if news.probed {
-        core.handle_probed(now, conn);
-    }
-    if let Some(reason) = news.failed {
-        core.handle_disconnected(now, conn, &reason);
-    }
-    if let Some(reason) = news.moved {
-        core.handle_moved(now, conn, &reason);
-    }
-    if connection.takes_output() {
-        core.handle_writable(conn);
     }
 }
 
