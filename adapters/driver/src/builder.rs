@@ -271,12 +271,11 @@ impl Builder {
         config.seed = runtime.random();
         let clock = CoreClock::new(&*runtime);
         let core = quorlock_core::CoreClient::new(config, clock.now(&*runtime))?;
-        let mut state =
-            ClientState::new(core, clock, Arc::clone(&runtime), connections, votes_needed);
-        state.cluster_tls = self.seeds.first().and_then(|it| it.target().tls().cloned());
-        state.provider = self.provider;
+        let state = ClientState::new(core, clock, Arc::clone(&runtime), connections, votes_needed);
         let state = Arc::new(state);
-        runtime.spawn(Box::pin(Driver::new(Arc::clone(&state))));
+        let cluster_tls = self.seeds.first().and_then(|it| it.target().tls().cloned());
+        let task = Driver::new(Arc::clone(&state), cluster_tls, self.provider);
+        runtime.spawn(Box::pin(task));
         Ok(Client::new(state))
     }
 }

@@ -21,7 +21,7 @@ use quorlock_core::{
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::clock::CoreClock;
-use crate::connection::{Provider, Transport};
+use crate::connection::Transport;
 use crate::error::LostCause;
 use crate::events::{ClientEvent, LockEvent, Metrics, Readers};
 use crate::lock_state::{LockProgress, LockState};
@@ -29,7 +29,6 @@ use crate::log;
 use crate::mailbox::{Inbox, Outcome, Outcomes, Relay, Submission};
 use crate::nodes::{AllNames, names_of};
 use crate::runtime::Runtime;
-use crate::tls::Tls;
 use crate::watched::{Wakers, Watched, locked, try_locked, wake};
 
 /// How long the task waits for confirmed releases after the last handle was dropped.
@@ -94,10 +93,6 @@ pub(crate) struct ClientState {
     /// A copy of the core's configuration, which can be read without a mutex.
     pub(crate) config: Config,
     pub(crate) votes_needed: usize,
-    /// The TLS settings for the nodes of the cluster; `None` for connections without TLS.
-    pub(crate) cluster_tls: Option<Tls>,
-    /// Returns the credentials for each connection.
-    pub(crate) provider: Option<Provider>,
     names: Mutex<AllNames>,
     pub(crate) inbox: Inbox,
     pub(crate) outcomes: Outcomes,
@@ -149,8 +144,6 @@ impl ClientState {
             clock,
             config: core.config().clone(),
             votes_needed,
-            cluster_tls: None,
-            provider: None,
             inbox: Inbox::default(),
             outcomes: Outcomes::default(),
             relay: Relay::default(),

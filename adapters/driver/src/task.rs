@@ -23,7 +23,7 @@ use quorlock_core::event::Closed;
 use quorlock_core::{Event, Instant, Keys, NodeId, NodeSet, Output};
 
 use crate::address::Address;
-use crate::connection::Transport;
+use crate::connection::{Provider, Transport};
 use crate::error::LostCause;
 use crate::events::{ClientEvent, LockEvent};
 use crate::lock_state::LockState;
@@ -32,6 +32,7 @@ use crate::nodes::NodeStatus;
 use crate::runtime::{Alarm, TimerThread};
 use crate::shared::{ClientState, Shared};
 use crate::target::Target;
+use crate::tls::Tls;
 use crate::watched::{Wakers, wake};
 
 /// The most turns in one poll. After them, the task handles timeouts even if input is left, and yields.
@@ -66,6 +67,10 @@ const WATCH: Duration = Duration::from_secs(1);
 
 pub(crate) struct Driver {
     client: Arc<ClientState>,
+    /// The TLS settings for the nodes of the cluster; `None` for connections without TLS.
+    cluster_tls: Option<Tls>,
+    /// Returns the credentials for each connection.
+    provider: Option<Provider>,
     scratch: Box<[u8]>,
     alarm: Alarm,
     /// The time for which the alarm is set, by the clocks of the runtime and of the core; `None` after it has fired.
@@ -120,13 +125,19 @@ impl Effects {
 }
 
 impl Driver {
-    pub(crate) fn new(client: Arc<ClientState>) -> Self {
+    pub(crate) fn new(
+        client: Arc<ClientState>,
+        cluster_tls: Option<Tls>,
+        provider: Option<Provider>,
+    ) -> Self {
         Self {
             timer_thread: client
                 .runtime
                 .wants_timer_thread()
                 .then(TimerThread::default),
             client,
+            cluster_tls,
+            provider,
             scratch: vec![0; SCRATCH].into_boxed_slice(),
             alarm: Alarm::default(),
             alarm_at: None,
@@ -183,7 +194,6 @@ impl Driver {
         last: bool,
         effects: &mut Effects,
     ) -> Instant {
-        let client_tls = &self.client.cluster_tls;
         let mut shared = self.client.lock();
         let now = self.client.now();
         self.client
@@ -211,7 +221,7 @@ impl Driver {
             match output {
                 Output::Connect(conn) | Output::Disconnect(conn) | Output::Probe(conn) => {
                     let address = shared.core.endpoint(conn.node());
-                    let address = address.map(|at| Address::new(at, client_tls.clone()));
+                    let address = address.map(|at| Address::new(at, self.cluster_tls.clone()));
                     effects.connections.push((output, address));
                 }
                 Output::Event(event) => {
@@ -290,7 +300,7 @@ impl Driver {
             let largest_reply = self.client.config.decode_limits().frame;
             place(connections, conn.node(), address, largest_reply);
         }
-        let (runtime, provider) = (&self.client.runtime, self.client.provider.as_ref());
+        let (runtime, provider) = (&self.client.runtime, self.provider.as_ref());
         match (connections.get_mut(conn.node().index()), output) {
             (Some(connection), Output::Connect(_)) => connection.connect(conn, runtime, provider),
             (Some(connection), Output::Probe(_)) => connection.probe(runtime),
