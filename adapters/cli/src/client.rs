@@ -278,7 +278,7 @@ impl AdminConnection {
         };
         let (stream, primary) =
             connected.map_err(|late| io::Error::other(format!("{late}{hint}")))??;
-        let mut config = url.into_config();
+        let mut config = url.config().clone();
         config.accept_eviction = accept_eviction;
         let mut connection = Self {
             stream,

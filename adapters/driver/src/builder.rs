@@ -259,7 +259,7 @@ impl Builder {
         let connections =
             connections.map(|node| Transport::new(node.target().clone(), false, largest_reply));
         let connections = connections.collect();
-        config.nodes = self.nodes.into_iter().map(NodeUrl::into_config).collect();
+        config.nodes = self.nodes.iter().map(NodeUrl::config).cloned().collect();
         config.cluster = cluster_of(&self.seeds)?;
         let cluster_node = config.cluster.as_mut().map(|cluster| &mut cluster.node);
         for node in config.nodes.iter_mut().chain(cluster_node) {

@@ -100,12 +100,6 @@ impl NodeUrl {
         &self.config
     }
 
-    /// As [`config`](Self::config), but takes the settings out.
-    #[must_use]
-    pub fn into_config(self) -> NodeConfig {
-        self.config
-    }
-
     fn new(target: Target, database: u32, credentials: Option<Credentials>) -> Self {
         let name = match database {
             0 => target.to_string(),
@@ -990,9 +984,9 @@ mod tests {
         };
         assert_eq!(*node.target(), Target::Watched(Arc::new(sentinels)));
         assert_eq!(node.name(), "my db@a:1/3");
-        let config = node.into_config();
+        let config = node.config();
         assert_eq!(config.database, 3);
-        let credentials = config.credentials.unwrap();
+        let credentials = config.credentials.as_ref().unwrap();
         assert_eq!(credentials.username.as_deref(), Some("bob"));
         assert_eq!(credentials.password, "s@");
     }
