@@ -96,7 +96,8 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
     }
     let mut keeper = Supervision {
         deadline: job.deadline,
-        job,
+        background: job.background,
+        kill_after: job.kill_after,
         tree,
         stdin: Some(stdin),
         announce: None,
@@ -175,7 +176,9 @@ fn time_to_kill(process: Pid) -> Duration {
 
 #[derive(Debug)]
 struct Supervision {
-    job: Assignment,
+    /// See [`Assignment`].
+    background: Background,
+    kill_after: Duration,
     tree: ProcessTree,
     /// The standard input of the command, until the command runs.
     stdin: Option<OwnedFd>,
@@ -300,7 +303,7 @@ impl Supervision {
         if left.is_empty() {
             // the witness is the last child; its end wakes the keeper again
             self.dismiss_witness();
-        } else if self.job.background == Background::Leave && self.ending.is_none() {
+        } else if self.background == Background::Leave && self.ending.is_none() {
             self.tell_left_running(&left);
             self.dismiss_witness();
             return false;
@@ -340,9 +343,9 @@ impl Supervision {
             }
             let spared = self.terminated.iter().filter(|_| is_term).copied();
             // many programs skip their cleanup if they get a second signal
-            self.end(self.job.kill_after, &spared.collect::<Vec<_>>());
+            self.end(self.kill_after, &spared.collect::<Vec<_>>());
         } else {
-            match self.job.background {
+            match self.background {
                 Background::Kill => self.end(Duration::ZERO, &[]),
                 Background::Leave => {}
                 Background::Wait => self.announce = Some(Moment::now().after(SOON)),
@@ -477,7 +480,7 @@ impl Supervision {
         if !is_open {
             // `quorlock` has died, so the lease is not renewed any more
             self.quorlock = None;
-            self.end(self.job.kill_after, &[]);
+            self.end(self.kill_after, &[]);
         }
     }
 
@@ -535,7 +538,7 @@ impl Supervision {
             self.tell(&FromKeeper::LeftRunning(LeftRunning {
                 processes: left.len(),
                 first_pid: first.as_raw_pid(),
-                lock_is_kept: self.job.background != Background::Leave,
+                lock_is_kept: self.background != Background::Leave,
             }));
         }
     }
