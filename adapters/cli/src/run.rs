@@ -217,22 +217,17 @@ async fn session(
     let extensions: Vec<u64> = extensions.collect();
     let succeeded = matches!(&ended, Ok(Ended::Held(status)) if status.success());
     let job = job.filter(|_| succeeded);
-    let warning = if job.is_some() {
-        MARK_MISSING
-    } else {
-        KEY_STAYS
-    };
-    let mut is_unmarked = false;
-    let release = match &job {
+    let (release, is_marked, warning) = match &job {
         Some(job) => {
             let rest = job.rest(guard.waited(), held);
             let release = guard.finish(rest).await;
+            let mut is_marked = true;
             for part in &release.parts {
-                is_unmarked |= !job.is_marked(&part.told, done, rest).await;
+                is_marked &= job.is_marked(&part.told, done, rest).await;
             }
-            release
+            (release, is_marked, MARK_MISSING)
         }
-        None => guard.release().await,
+        None => (guard.release().await, true, KEY_STAYS),
     };
     let unconfirmed = clients
         .close(patience.saturating_sub(done.elapsed()), warning)
@@ -251,7 +246,7 @@ async fn session(
                 "lost {keys}: its key was gone before the release, so another client may have held it while the command ran"
             ),
         )),
-        None if is_unmarked => Err(Failed::new(
+        None if !is_marked => Err(Failed::new(
             Exit::LOST,
             "the job is done, but too few nodes or replicas have confirmed that: another host may do it again",
         )),
@@ -451,47 +446,25 @@ fn is_cut_short(refusal: &Refusal, args: &RunArgs) -> bool {
         && problems.any(|(_, it)| matches!(it, Problem::Connecting | Problem::Silent))
 }
 
-/// The changes to the environment of the command. A variable without a value is removed, because it may contain or name
-/// passwords, or come from an outer `quorlock run`. `until` is the end of the first lease.
-fn variables(guard: &MultiGuard, until: u64) -> Vec<(String, Option<OsString>)> {
+/// The variables that tell the command about its lock. `until` is the end of the first lease.
+fn variables(guard: &MultiGuard, until: u64) -> Vec<(String, OsString)> {
     let all: Vec<(&Bytes, Option<FencingToken>)> = guard.tokens().collect();
-    let [key, owner, token, keys, tokens] = if let ([part], [(key, token)]) = (guard.parts(), &*all)
-    {
-        let owner = part.owner().to_string().into_bytes();
-        let token = token.map(|token| token.to_string().into_bytes());
-        [Some(key.to_vec()), Some(owner), token, None, None]
+    let mut set = vec![("QUORLOCK_VALID_UNTIL_MS", until.to_string().into_bytes())];
+    if let ([part], [(key, token)]) = (guard.parts(), &*all) {
+        set.push(("QUORLOCK_KEY", key.to_vec()));
+        set.push(("QUORLOCK_OWNER", part.owner().text().to_vec()));
+        set.extend(token.map(|it| ("QUORLOCK_TOKEN", it.to_string().into_bytes())));
     } else {
-        let keys = all.iter().map(|(key, _)| Some(key.to_vec()));
+        let keys: Vec<&[u8]> = all.iter().map(|(key, _)| &key[..]).collect();
+        set.push(("QUORLOCK_KEYS", keys.join(&b'\n')));
         let with_token = |(key, token): &(&Bytes, Option<FencingToken>)| {
-            let digits = (*token)?.to_string();
-            Some([&key[..], b"=", digits.as_bytes()].concat())
+            Some([&key[..], b"=", (*token)?.to_string().as_bytes()].concat())
         };
-        let tokens = all.iter().map(with_token);
-        [None, None, None, lines(keys), lines(tokens)]
-    };
-    [
-        ("QUORLOCK_KEY", key),
-        ("QUORLOCK_KEYS", keys),
-        ("QUORLOCK_NODES", None),
-        ("QUORLOCK_OWNER", owner),
-        ("QUORLOCK_PASSWORD_FILE", None),
-        ("QUORLOCK_SHARDS", None),
-        ("QUORLOCK_TOKEN", token),
-        ("QUORLOCK_TOKENS", tokens),
-        ("QUORLOCK_USER", None),
-        (
-            "QUORLOCK_VALID_UNTIL_MS",
-            Some(until.to_string().into_bytes()),
-        ),
-    ]
-    .map(|(name, value)| (name.to_owned(), value.map(OsString::from_vec)))
-    .into()
-}
-
-/// Joins the lines. `None` if one of them is missing.
-fn lines(lines: impl Iterator<Item = Option<Vec<u8>>>) -> Option<Vec<u8>> {
-    let lines: Option<Vec<Vec<u8>>> = lines.collect();
-    lines.map(|lines| lines.join(&b'\n'))
+        let tokens: Option<Vec<_>> = all.iter().map(with_token).collect();
+        set.extend(tokens.map(|lines| ("QUORLOCK_TOKENS", lines.join(&b'\n'))));
+    }
+    let owned = |(name, value): (&str, _)| (name.to_owned(), OsString::from_vec(value));
+    set.into_iter().map(owned).collect()
 }
 
 #[cfg(test)]

@@ -97,7 +97,7 @@ impl Supervisor {
     pub(crate) async fn run(
         &mut self,
         args: &RunArgs,
-        variables: Vec<(String, Option<OsString>)>,
+        variables: Vec<(String, OsString)>,
         guard: &MultiGuard,
         report: &Report,
     ) -> Result<Ended, Failed> {

@@ -39,8 +39,8 @@ pub(crate) enum ToKeeper {
 pub(crate) struct Assignment {
     /// The program and its arguments.
     pub(crate) command: Vec<OsString>,
-    /// The changes to its environment. A variable without a value is removed.
-    pub(crate) variables: Vec<(String, Option<OsString>)>,
+    /// The variables to add to its environment.
+    pub(crate) variables: Vec<(String, OsString)>,
     /// The keeper starts with blocked signals. It unblocks these, so that the command gets the mask of `quorlock`.
     pub(crate) unblocked: Vec<i32>,
     /// What to do with processes that the command leaves running.

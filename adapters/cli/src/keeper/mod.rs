@@ -46,6 +46,20 @@ pub(crate) use tree::own_group;
 /// The first argument of a keeper. In a terminal, the second one is the process group of the job.
 const KEEPER: &str = "__keeper";
 
+/// The variables that neither the keeper nor the command inherits. They may contain or name passwords, or come from an outer
+/// `quorlock run`.
+const HIDDEN: [&str; 9] = [
+    "QUORLOCK_KEY",
+    "QUORLOCK_KEYS",
+    "QUORLOCK_NODES",
+    "QUORLOCK_OWNER",
+    "QUORLOCK_PASSWORD_FILE",
+    "QUORLOCK_SHARDS",
+    "QUORLOCK_TOKEN",
+    "QUORLOCK_TOKENS",
+    "QUORLOCK_USER",
+];
+
 /// How long the keeper may take to cancel the start of the command, on a busy machine.
 const TIME_TO_CANCEL: Duration = Duration::from_millis(200);
 
@@ -104,6 +118,9 @@ impl Keeper {
         send_stdin(&ours, io::stdin().as_fd())?;
         let job = own_group().filter(|_| tree::has_terminal());
         let mut command = helper(KEEPER, "lock-keeper")?;
+        for name in HIDDEN {
+            command.env_remove(name);
+        }
         if let Some(job) = job {
             command.arg(job.to_string());
         }

@@ -65,12 +65,7 @@ impl ProcessTree {
         let (starter, its) = UnixStream::pair()?;
         let mut command = helper(STARTER, "lock-starter")?;
         command.args(&job.command).stdin(OwnedFd::from(its));
-        for (name, value) in &job.variables {
-            match value {
-                Some(value) => command.env(name, value),
-                None => command.env_remove(name),
-            };
-        }
+        command.envs(job.variables.iter().cloned());
         command.process_group(terminal_job.map_or(0, Pid::as_raw_pid));
         Ok(Self {
             command: Pid::from_child(&command.spawn()?),
