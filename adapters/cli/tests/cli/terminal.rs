@@ -604,7 +604,9 @@ fn a_suspended_quorlock_marks_a_job_that_has_ended() {
 fn the_helpers_have_the_names_that_the_docs_give() {
     let _turn = turn::take();
     let (fleet, shell) = (Fleet::start(1), Shell::start(Marks::new()));
+    // the command does not wait for the start of the witness
     let script = r#"children=$(grep -ls "^PPid:.$PPID$" /proc/[0-9]*/status)
+        for try in $(seq 100); do grep -qs ^Name:.exe $children || break; sleep 0.05; done
         grep -h ^Name: /proc/$PPID/status $children | cut -f 2 | sort > part; mv part names"#;
     shell.prepare(&fleet[0], &[], &["sh", "-c", script]);
     shell.press("sh start\n");
