@@ -85,6 +85,19 @@ fn all_is_given_back_before_the_one_that_refused_is_waited_for() {
     assert_eq!(orders(&mut locks), [PartStep::Acquired]);
 }
 
+/// If two callers have each other's part, the one with the earlier part goes on.
+#[test]
+fn the_refusal_of_an_earlier_part_makes_the_caller_wait_for_the_first_one() {
+    let mut locks = locks(3, Wait::Forever);
+    locks.handle_refused(at(1), 2, Refused::ForNow);
+    locks.handle_granted(at(10), 2);
+    orders(&mut locks);
+    locks.handle_refused(at(11), 1, Refused::ForNow);
+    locks.handle_timeout(at(100));
+    let steps = [give_back(0), give_back(2), ask(0, Wait::Forever)];
+    assert_eq!(orders(&mut locks), steps);
+}
+
 /// If it kept a later part while it waits, two callers could wait for each other.
 #[test]
 fn later_parts_are_asked_in_batches_and_given_back_after_a_busy_one() {
