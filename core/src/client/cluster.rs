@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use quorlock_resp::encode;
 
 use super::CoreClient;
+use super::input::redirect_failed;
 use crate::cluster::DroppedNode;
 use crate::cluster::endpoint::Endpoint;
 use crate::cluster::redirect::{Redirect, RedirectTarget};
@@ -23,7 +24,6 @@ use crate::nodes::id::{MAX_NODES, NodeId, NodeSet};
 use crate::nodes::problem::Problem;
 use crate::time::Instant;
 use crate::wire::command::CommandId;
-use crate::wire::reply::CommandError;
 
 impl CoreClient {
     /// Connects to the seeds that are not in use yet. Returns all seeds for which the client has room.
@@ -83,7 +83,7 @@ impl CoreClient {
     pub(super) fn follow_redirects(&mut self, node: NodeId, redirects: Vec<(CommandId, Redirect)>) {
         for (command, Redirect { slot, to, asking }) in redirects {
             let Some(to) = self.find(to) else {
-                let error = CommandError::NotSent(Problem::TooManyPrimaries);
+                let error = redirect_failed(command, Problem::TooManyPrimaries);
                 self.fail_command(node, command, error);
                 // the new primary may replace another one, and the next map then makes room for it
                 self.want_slots(self.locks.cx.now);

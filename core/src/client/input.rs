@@ -240,13 +240,7 @@ impl Reader<'_> {
             self.found.map_may_be_old |= leads_nowhere || line.starts_with(b"CLUSTERDOWN");
             self.found.may_have_moved |= line.starts_with(b"NOPERM");
             if leads_nowhere {
-                // only an error of the server makes a release try again after a pause
-                let error = if command.operation == Operation::Release || command.release.is_some()
-                {
-                    CommandError::Refused(ServerError::new(b"TRYAGAIN no address for this slot"))
-                } else {
-                    CommandError::NotSent(Problem::NoAddress)
-                };
+                let error = redirect_failed(command, Problem::NoAddress);
                 return Some(Answer::none(command.operation, error));
             }
         }
@@ -356,6 +350,17 @@ impl Reader<'_> {
             self.locks
                 .handle_answer(self.now, self.node, command, answer);
         }
+    }
+}
+
+/// The error for a command whose redirect the client can't follow, because of this `problem`.
+pub(super) fn redirect_failed(command: CommandId, problem: Problem) -> CommandError {
+    // only an error of the server makes a release try again after a pause
+    if command.operation == Operation::Release || command.release.is_some() {
+        let line = alloc::format!("TRYAGAIN {problem}");
+        CommandError::Refused(ServerError::new(line.as_bytes()))
+    } else {
+        CommandError::NotSent(problem)
     }
 }
 

@@ -2373,6 +2373,18 @@ fn connected_to_many(count: u16) -> World {
     world
 }
 
+/// The node that the client asks for the map has not heard of the failover yet.
+#[test]
+fn a_release_is_repeated_if_the_client_has_no_room_for_the_node_of_its_redirect() {
+    let mut world = connected_to_many(64);
+    let lock = hold(&mut world);
+    world.client.release(world.now, lock).unwrap();
+    world.sent("b");
+    world.receive("b", &World::moved("c"));
+    world.to(2_200);
+    assert!(world.sent("b").contains(script::RELEASE.sha));
+}
+
 /// After `CLUSTER FAILOVER`, `b` is a replica of `c`. It keeps its connections, and redirects.
 #[test]
 fn a_client_with_the_most_primaries_follows_a_planned_failover() {
