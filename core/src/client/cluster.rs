@@ -69,8 +69,12 @@ impl CoreClient {
         if let Some(dropped) = dropped {
             link.session.identities.clone_from(&dropped.connections);
         }
-        // this node may replace a primary that has failed while the password changes
-        link.last_accepted = self.links.iter().filter_map(|it| it.last_accepted).max();
+        // this node may replace a primary that has failed or frozen while the password changes
+        let accepted = |it: &Link| {
+            let is_stalled = it.phase == LinkPhase::Stalled;
+            is_stalled.then_some(cx.now).or(it.last_accepted)
+        };
+        link.last_accepted = self.links.iter().filter_map(accepted).max();
         match self.links.get_mut(node.index()) {
             Some(former) => *former = link,
             None => self.links.push(link),

@@ -1521,20 +1521,28 @@ fn a_waiter_asks_the_new_primary_at_once() {
 
 #[test]
 fn a_waiter_outlasts_a_failover_while_the_password_changes() {
-    let mut world = World::halves();
-    world.break_off("b");
-    world.acquire("foo", Wait::Forever);
-    tell(&mut world, 1_200, "c");
-    let conn = world.conn("c");
-    let (username, password) = (None, "old".into());
-    let client = &mut world.client;
-    client.set_credentials(world.now, conn.node(), Credentials { username, password });
-    client.handle_connected(world.now, conn);
-    world.sent("c");
-    world.receive("c", "-WRONGPASS invalid username-password pair\r\n");
-    world.to(1_500);
-    let has_failed = |it: &Event| matches!(it, Event::AcquireFailed(_));
-    assert!(!world.events().iter().any(has_failed));
+    for is_frozen in [false, true] {
+        let mut world = World::halves();
+        if !is_frozen {
+            world.break_off("b");
+        }
+        world.acquire("foo", Wait::Forever);
+        if is_frozen {
+            world.sent("b");
+            world.to(2_100);
+        }
+        tell(&mut world, if is_frozen { 2_400 } else { 1_200 }, "c");
+        let conn = world.conn("c");
+        let (username, password) = (None, "old".into());
+        let client = &mut world.client;
+        client.set_credentials(world.now, conn.node(), Credentials { username, password });
+        client.handle_connected(world.now, conn);
+        world.sent("c");
+        world.receive("c", "-WRONGPASS invalid username-password pair\r\n");
+        world.to(2_700);
+        let has_failed = |it: &Event| matches!(it, Event::AcquireFailed(_));
+        assert!(!world.events().iter().any(has_failed), "{is_frozen}");
+    }
 }
 
 /// The primary is frozen, so its connection stays open. The renewal is due at 4.3 s.
