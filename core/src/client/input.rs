@@ -339,14 +339,14 @@ impl Reader<'_> {
         let Some(replication) = self.locks.cx.config.replication else {
             return;
         };
+        let Some(got) = replication.count(value) else {
+            let reason = "the server sent an unexpected reply to WAIT";
+            self.found.out_of_step = Some(Problem::Disconnected(reason.into()));
+            return self.found.ignored.push(NodeRequest::Replicas);
+        };
         for (command, answer) in self.deferred.granted.drain(..) {
-            let operation = command.operation;
-            let answer = if let Some(got) = replication.count(value) {
-                self.found.may_have_moved |= got < u32::from(replication.replicas);
-                replication.judge(answer, got)
-            } else {
-                self.found.unexpected(operation)
-            };
+            self.found.may_have_moved |= got < u32::from(replication.replicas);
+            let answer = replication.judge(answer, got);
             self.locks
                 .handle_answer(self.now, self.node, command, answer);
         }

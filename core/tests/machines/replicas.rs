@@ -218,11 +218,13 @@ fn a_connection_that_ends_between_the_two_answers_leaves_a_release() {
 #[test]
 fn an_invalid_replica_count_ends_the_connection() {
     for count in ["+OK\r\n", "*2\r\n:1\r\n:1\r\n"] {
-        let mut wire = one();
-        attempt(&mut wire);
-        wire.receive(&[DONE, count].concat());
-        let problem = wire.client.problem(wire.now, node(0));
-        assert_matches!(problem, Some(Problem::Disconnected(_)), "{count}");
+        for vote in [DONE, HELD] {
+            let mut wire = one();
+            attempt(&mut wire);
+            wire.receive(&[vote, count].concat());
+            let problem = wire.client.problem(wire.now, node(0));
+            assert_matches!(problem, Some(Problem::Disconnected(_)), "{vote}{count}");
+        }
     }
 }
 
@@ -829,23 +831,30 @@ fn a_lost_answer_to_a_mark_that_waits_for_replicas_does_not_hide_a_loss() {
     assert_eq!(released(world.event()).verdict, Verdict::ExpiredEarlier);
 }
 
-/// The node has set the mark, and has said that our key was gone. The connection ends while `WAIT` is pending.
+/// The node has set the mark, and has said that our key was gone. The connection ends while `WAIT` is pending, or because of its
+/// reply.
 #[test]
 fn a_connection_that_ends_during_wait_does_not_hide_a_loss() {
-    let mut wire = one();
-    let lock = held_by_both(&mut wire);
-    wire.client.finish(wire.now, lock, millis(60_000)).unwrap();
-    wire.sent();
-    wire.receive("*4\r\n:1\r\n:0\r\n:1\r\n:0\r\n");
-    wire.break_off("failover");
-    wire.to(at(20_000));
-    let is_loss = |it: &Event| match it {
-        Event::Released(it) => {
-            it.verdict == Verdict::ExpiredEarlier && it.report.missing == nodes(&[0])
+    for is_reset in [true, false] {
+        let mut wire = one();
+        let lock = held_by_both(&mut wire);
+        wire.client.finish(wire.now, lock, millis(60_000)).unwrap();
+        wire.sent();
+        wire.receive("*4\r\n:1\r\n:0\r\n:1\r\n:0\r\n");
+        if is_reset {
+            wire.break_off("failover");
+        } else {
+            wire.receive("+OK\r\n");
         }
-        _ => false,
-    };
-    assert!(wire.events().iter().any(is_loss));
+        wire.to(at(20_000));
+        let is_loss = |it: &Event| match it {
+            Event::Released(it) => {
+                it.verdict == Verdict::ExpiredEarlier && it.report.missing == nodes(&[0])
+            }
+            _ => false,
+        };
+        assert!(wire.events().iter().any(is_loss), "{is_reset}");
+    }
 }
 
 /// Hands a lock over. The node sends this reply, and the connection ends before `WAIT` is answered. Returns the events.
