@@ -220,6 +220,8 @@ impl Handshake {
                 return Err(OtherServer::NoCluster(error.message().into()).into());
             }
             (HandshakeStep::InfoServer, Some(error)) => self.info.cannot_read_info = Some(error),
+            // the old connection may still be open, so releases are repeated
+            (HandshakeStep::KillOld, Some(_)) => self.info.can_kill = false,
             (
                 HandshakeStep::ClientId
                 | HandshakeStep::InfoMemory

@@ -179,6 +179,25 @@ fn the_previous_connection_is_killed_only_if_the_server_did_not_restart() {
     }
 }
 
+/// A proxy has answered for its server. The old connection may still have an acquire.
+#[test]
+fn a_previous_connection_that_was_not_killed_causes_a_warning() {
+    for (reply, warns) in [(":0\r\n", false), ("-ERR upstream failure\r\n", true)] {
+        let mut wire = Wire::ready(config(1));
+        wire.break_off("reset");
+        wire.to(at(100));
+        wire.connect();
+        wire.receive(&HELLO.replace("42", "43"));
+        wire.receive(&info(RUN));
+        wire.events();
+        wire.receive(reply);
+        let [Event::Node(change)] = &wire.events()[..] else {
+            panic!("the node must vote again");
+        };
+        assert_eq!((&change.problem, change.warning.is_some()), (&None, warns));
+    }
+}
+
 /// The name of the node leads to other servers for a while. The first one may still have an acquire in its buffers.
 #[test]
 fn the_last_connection_to_a_server_is_killed_after_connections_to_others() {
