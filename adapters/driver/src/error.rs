@@ -141,6 +141,14 @@ impl AcquireError {
         }
     }
 
+    /// Whether the nodes have granted the lock, but its lease was over before the caller got it. So no other client was in the way.
+    #[must_use]
+    pub fn was_granted_too_late(&self) -> bool {
+        let is_late = |(_, it): &(String, Problem)| *it == Problem::GrantTooLate;
+        matches!(self, Self::Expired { .. })
+            || matches!(self, Self::Deadline { refusal } if refusal.problems.iter().any(is_late))
+    }
+
     /// The request and the answers of the nodes, if they were asked.
     #[must_use]
     pub const fn refusal(&self) -> Option<&Refusal> {

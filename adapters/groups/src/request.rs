@@ -181,6 +181,8 @@ struct PendingParts {
     client: Client,
     requested: Instant,
     timer: Option<Pin<Box<dyn Timer>>>,
+    /// The error of the part that was refused last.
+    last_error: Option<AcquireError>,
 }
 
 struct PendingPart {
@@ -195,8 +197,6 @@ enum PartState {
     Granted(Guard),
     /// Neither requested nor held.
     Idle,
-    /// Neither requested nor held, because it was refused.
-    Refused(AcquireError),
 }
 
 type PartFuture = Pin<Box<dyn Future<Output = Result<Guard, AcquireError>> + Send>>;
@@ -223,6 +223,7 @@ impl PendingParts {
             requested: client.now(),
             client,
             timer: None,
+            last_error: None,
         })
     }
 
@@ -245,7 +246,7 @@ impl PendingParts {
                     _ => AcquireError::Expired { keys },
                 };
                 self.locks.handle_refused(now, index, refused(&error));
-                part.state = PartState::Refused(error);
+                (part.state, self.last_error) = (PartState::Idle, Some(error));
                 return true;
             }
         }
@@ -261,7 +262,7 @@ impl PendingParts {
                 }
                 Poll::Ready(Err(error)) => {
                     let refused = refused(&error);
-                    part.state = PartState::Refused(error);
+                    (part.state, self.last_error) = (PartState::Idle, Some(error));
                     self.locks.handle_refused(now, index, refused);
                     return true;
                 }
@@ -282,7 +283,7 @@ impl PendingParts {
                 self.parts.sort_by_key(|part| part.place);
                 let guards = self.parts.drain(..).filter_map(|part| match part.state {
                     PartState::Granted(guard) => Some(guard),
-                    PartState::Asked(_) | PartState::Idle | PartState::Refused(_) => None,
+                    PartState::Asked(_) | PartState::Idle => None,
                 });
                 Some(Ok(MultiGuard::new(guards.collect(), waited)))
             }
@@ -300,7 +301,11 @@ impl PendingParts {
             }
             PartStep::Failed { part } => {
                 let waited = self.waited();
-                Some(Err(self.parts.get_mut(part)?.failed(waited)))
+                // if the time was over while the part was still asked, an earlier refusal says why the caller had to wait
+                Some(Err(match self.last_error.take() {
+                    Some(error) => error.with_waited(waited),
+                    None => out_of_time(&self.parts.get(part)?.request, waited),
+                }))
             }
             PartStep::GiveBack { part } => {
                 self.parts.get_mut(part)?.state = PartState::Idle;
@@ -310,19 +315,11 @@ impl PendingParts {
     }
 }
 
-impl PendingPart {
-    /// The error of a failed acquisition, because of this part.
-    fn failed(&mut self, waited: Duration) -> AcquireError {
-        match core::mem::replace(&mut self.state, PartState::Idle) {
-            PartState::Refused(error) => error.with_waited(waited),
-            // the part was released because the time was over
-            PartState::Asked(_) | PartState::Granted(_) | PartState::Idle => {
-                match self.request.refusal(waited) {
-                    Ok(refusal) => AcquireError::Deadline { refusal },
-                    Err(error) => error.into(),
-                }
-            }
-        }
+/// The error for a request whose time is over before the nodes have answered.
+pub(crate) fn out_of_time(request: &Request, waited: Duration) -> AcquireError {
+    match request.refusal(waited) {
+        Ok(refusal) => AcquireError::Deadline { refusal },
+        Err(error) => error.into(),
     }
 }
 

@@ -14,7 +14,7 @@ use quorlock_driver::{
 };
 
 use crate::callers::CallerQueue;
-use crate::request::{acquire_in_time, closed};
+use crate::request::{acquire_in_time, closed, out_of_time};
 
 /// Waiters get a permit in the order of their requests. A crashed waiter can hold up the others for up to 3 s, or longer if its
 /// nodes were slow. With a shorter time, all waiters would have to ask more often.
@@ -145,9 +145,10 @@ impl Semaphore {
     /// trip, so a short `patience` may end before all permits were tried.
     ///
     /// # Errors
-    /// [`AcquireError::Contended`] if another caller holds a permit, and otherwise the error of the permit that was
-    /// refused last. A permanent error counts only if all permits have one. Unless `patience` is zero, two more rules apply: only
-    /// permits that the caller has waited for count, and an earlier temporary error replaces a last error of `Deadline`.
+    /// If a permit [was granted too late](AcquireError::was_granted_too_late), its error. Otherwise [`AcquireError::Contended`] if
+    /// another caller holds a permit, or else the error of the permit that was refused last. A permanent error counts only if all
+    /// permits have one. Unless `patience` is zero, two more rules apply: only permits that the caller has waited for count, and an
+    /// earlier temporary error replaces a last error of `Deadline`.
     pub async fn acquire_within(&self, patience: Duration) -> Result<Guard, AcquireError> {
         let client = self.permits.first().ok_or(KeysError::None)?.client();
         let began = client.now();
@@ -176,9 +177,15 @@ impl Semaphore {
         // try the first permit alone if there is time. Cancel a slow try, because the request below would queue behind it.
         if patience >= 10 * PAUSE
             && place.at_front().now_or_never().is_some()
-            && let Some((_, Ok(guard))) = Tries::new(&permits).next(&permits, PAUSE).await
+            && let Some(permit) = permits.first()
         {
-            return Ok(guard);
+            match Tries::new(&permits).next(&permits, PAUSE).await {
+                Some((_, Ok(guard))) => return Ok(guard),
+                _ if !left().is_zero() => {}
+                // the caller was paused, and a request without any time would blame the nodes
+                Some((_, Err(error))) if error.was_granted_too_late() => return Err(error),
+                Some(_) | None => return Err(out_of_time(permit, patience)),
+            }
         }
         // the first permit that is granted is ours, and the others are released
         let wait = |permit: &Request, is_waiting| {
@@ -217,6 +224,8 @@ impl Semaphore {
                     }
                     match decided {
                         Ok(permit) => return Ok(permit),
+                        // `wait_for` returns this error only when the time is over
+                        Err(error) if error.was_granted_too_late() => return Err(error),
                         // The nodes may have had no time to answer for the last permit. And a permanent error must not hide a
                         // temporary one.
                         Err(error) if still.is_empty() => {
@@ -355,8 +364,11 @@ fn random(permit: &Request) -> usize {
 async fn first_free(permits: &[&Request]) -> Result<Guard, AcquireError> {
     let mut tries = Tries::new(permits);
     let mut last = AcquireError::from(KeysError::None);
-    // if waiting helps for one permit, the error must not say the opposite
-    let rank = |it: &AcquireError| (!it.is_final(), matches!(it, AcquireError::Contended { .. }));
+    // If waiting helps for one permit, the error must not say the opposite. Nor must it hide that a permit was free.
+    let rank = |it: &AcquireError| {
+        let is_contended = matches!(it, AcquireError::Contended { .. });
+        (!it.is_final(), it.was_granted_too_late(), is_contended)
+    };
     while !tries.are_done() {
         match tries.next(permits, TRY).await {
             Some((_, Ok(guard))) => return Ok(guard),

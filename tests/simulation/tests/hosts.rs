@@ -1466,6 +1466,70 @@ fn a_full_semaphore_does_not_blame_healthy_nodes() {
     });
 }
 
+/// The task of the caller is blocked for longer than the lease, right after it has asked for the free permit.
+#[test]
+fn a_held_permit_does_not_hide_that_a_free_one_was_granted_too_late() {
+    assert!(always(|seed| {
+        let world = Hosts::new(1, seed);
+        let [rival, client] = connected(&world);
+        let _held = world.run(rival.lock("held").acquire()).unwrap();
+        let permits = ["held", "free"].map(|key| client.lock(key).auto_extend(false));
+        let permits = Semaphore::over(permits);
+        world.clone().run(async move {
+            let mut trying = pin!(permits.acquire_within(Duration::ZERO));
+            while world.look(0, &"free".into()).is_none() {
+                assert!(within(&world, Duration::ZERO, &mut trying).await.is_none());
+                world.sleep(SECOND / 10).await;
+            }
+            world.sleep(INTERVAL).await;
+            trying.await.unwrap_err().was_granted_too_late()
+        })
+    }));
+}
+
+/// The task of the caller is blocked during its first try, for longer than its patience.
+#[test]
+fn a_late_caller_of_a_semaphore_blames_neither_nodes_nor_rivals() {
+    assert!(always(|seed| {
+        let world = Hosts::new(1, seed);
+        let [rival, client] = connected(&world);
+        let _held = world.run(rival.lock("held").acquire()).unwrap();
+        let permits = ["held", "free"].map(|key| client.lock(key).auto_extend(false));
+        let permits = Semaphore::over(permits);
+        world.clone().run(async move {
+            let mut waiting = pin!(permits.acquire_within(SECOND));
+            assert!(within(&world, Duration::ZERO, &mut waiting).await.is_none());
+            world.sleep(INTERVAL).await;
+            let error = waiting.await.unwrap_err();
+            matches!(
+                error,
+                AcquireError::Deadline { .. } | AcquireError::Expired { .. }
+            )
+        })
+    }));
+}
+
+/// The task of the caller is blocked beyond its deadline, while it has one part and asks for the other.
+#[test]
+fn a_lock_of_several_parts_names_its_last_refusal_at_the_deadline() {
+    let world = Hosts::new(2, 0);
+    let [one, other] = client_for_each_node(&world);
+    let [rival, _] = client_for_each_node(&world);
+    let held = world.run(rival.lock("a").acquire()).unwrap();
+    pass(&world, SECOND);
+    let both = MultiRequest::new([one.lock("a"), other.lock("b")]);
+    let error = world.clone().run(async move {
+        let mut waiting = pin!(both.acquire_within(SECOND));
+        assert!(within(&world, SECOND / 10, &mut waiting).await.is_none());
+        world.freeze(1, INTERVAL);
+        drop(held);
+        assert!(within(&world, SECOND / 50, &mut waiting).await.is_none());
+        world.sleep(SECOND).await;
+        waiting.await.unwrap_err()
+    });
+    assert!(!error.refusal().unwrap().problems.is_empty(), "{error}");
+}
+
 #[test]
 fn an_error_says_how_long_ago_a_server_in_quarantine_has_started() {
     let world = Hosts::new(1, 0);
