@@ -639,7 +639,7 @@ pub(crate) struct RunArgs {
         conflicts_with_all = ["every", "at_least", "keys"])]
     pub(crate) permits: Option<u32>,
 
-    /// Exit with N instead of 75, for example if another client holds the lock.
+    /// Exit with N instead of 75 if another client holds the lock.
     ///
     /// So a script can tell this apart from a CMD that ends with 75.
     #[arg(long, short = 'E', value_name = "N")]

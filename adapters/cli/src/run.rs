@@ -380,24 +380,29 @@ async fn warn_of_own_lock(keys: &Keys, permits: Option<u32>, report: &Report) ->
 }
 
 fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
-    let has = |refusal: &Refusal, problem| refusal.problems.iter().any(|(_, it)| *it == problem);
-    let was_late = matches!(error, AcquireError::Expired { .. })
-        || matches!(error, AcquireError::Deadline { refusal } if has(refusal, Problem::GrantTooLate));
+    let conflict = args.conflict_exit_code.map_or(Exit::NOT_YET, Exit::new);
     let exit = match error {
         AcquireError::BadKeys(_) | AcquireError::BadRequest { .. } => Exit::USAGE,
-        // no other client has kept us from the lock, so `-E 0` must not turn this into a success
-        _ if was_late && args.ticket.is_none() => Exit::LOST,
+        // the adoption has used up the ticket
+        AcquireError::Expired { .. } if args.ticket.is_some() => conflict,
+        AcquireError::Contended { refusal, .. } | AcquireError::Deadline { refusal }
+            if shows_rival(refusal) =>
+        {
+            conflict
+        }
+        // no other client has kept us from the lock, so `-E 0` must not turn these into a success
+        _ if error.was_granted_too_late() => Exit::LOST,
         AcquireError::Contended { .. }
         | AcquireError::Deadline { .. }
-        | AcquireError::Expired { .. } => args.conflict_exit_code.map_or(Exit::NOT_YET, Exit::new),
+        | AcquireError::Expired { .. } => Exit::NOT_YET,
         AcquireError::Closed
         | AcquireError::MayBeDone { .. }
         | AcquireError::Rejected { .. }
         | AcquireError::Unreachable { .. } => Exit::UNAVAILABLE,
     };
     // the client knows the reason only after its time to connect, which may be longer than this wait
-    let is_connecting =
-        matches!(error, AcquireError::Unreachable { refusal } if has(refusal, Problem::Connecting));
+    let is_connecting = matches!(error, AcquireError::Unreachable { refusal }
+        if refusal.problems.iter().any(|(_, it)| *it == Problem::Connecting));
     let mut error = match (error, args.permits) {
         (AcquireError::Contended { .. }, Some(permits)) => {
             format!("got none of the {permits} permits of {keys}: {error}")
@@ -421,6 +426,20 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
         error += ". `quorlock status` may say why a node is not connected";
     }
     Failed::new(exit, error)
+}
+
+/// Whether a node has shown another client. A token that is too low does not: the counter may come from our own earlier request.
+fn shows_rival(refusal: &Refusal) -> bool {
+    refusal.problems.iter().any(|(_, it)| {
+        matches!(
+            it,
+            Problem::Held(_)
+                | Problem::KeyDeleted
+                | Problem::Marked
+                | Problem::NothingToAdopt
+                | Problem::NotNext(_)
+        )
+    })
 }
 
 /// A hint for a lock that is blocked for much longer than any lease.
@@ -480,5 +499,33 @@ mod tests {
         let args = parse(&["-n", "-E", "0", "key", "true"]);
         let exit = args.map(|args| refused(&error, &keys, &args).exit);
         assert_eq!(exit, Ok(Exit::LOST));
+    }
+
+    /// With `-E 0`, a script takes a conflict for success, because another host does the work.
+    #[test]
+    fn only_a_sign_of_another_client_is_a_conflict() -> Result<(), Box<dyn core::error::Error>> {
+        let args = parse(&["-E", "0", "key", "true"]).map_err(|it| format!("{it:?}"))?;
+        let client = quorlock_tokio::builder().nodes(["127.0.0.1:1"])?.build()?;
+        for (problem, exit) in [
+            (None, Exit::NOT_YET),
+            (Some(Problem::Held(None)), Exit::SUCCESS),
+            (Some(Problem::NotNext(Duration::ZERO)), Exit::SUCCESS),
+            (Some(Problem::Overloaded), Exit::NOT_YET),
+            // the counter may have come from an earlier request of this client
+            (Some(Problem::TokenTooLow), Exit::NOT_YET),
+        ] {
+            let mut refusal = client.lock("key").refusal(Duration::ZERO)?;
+            refusal.problems = problem.into_iter().map(|it| ("a".to_owned(), it)).collect();
+            let (keys, free_in) = (refusal.keys.clone(), None);
+            for error in [
+                AcquireError::Deadline {
+                    refusal: refusal.clone(),
+                },
+                AcquireError::Contended { free_in, refusal },
+            ] {
+                assert_eq!(refused(&error, &keys, &args).exit, exit, "{error}");
+            }
+        }
+        Ok(())
     }
 }
