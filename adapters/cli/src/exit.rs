@@ -72,10 +72,9 @@ impl Exit {
     /// The status for a command that could not be started: 127 if it does not exist, 71 if the system lacks processes, memory
     /// or file descriptors, otherwise 126.
     pub(crate) fn of_exec_error(error: &io::Error) -> Self {
-        const SHORTAGES: [Errno; 4] = [Errno::AGAIN, Errno::MFILE, Errno::NFILE, Errno::NOMEM];
         if error.kind() == ErrorKind::NotFound {
             Self::new(127)
-        } else if Errno::from_io_error(error).is_some_and(|it| SHORTAGES.contains(&it)) {
+        } else if is_shortage(error) {
             Self::SYSTEM
         } else {
             Self::new(126)
@@ -114,6 +113,14 @@ impl Failed {
     pub(crate) fn system(what: &str, error: impl Display) -> Self {
         Self::new(Exit::SYSTEM, format_args!("{what}: {error}"))
     }
+}
+
+/// Whether the system lacks processes, memory or file descriptors.
+pub(crate) fn is_shortage(error: &io::Error) -> bool {
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::AGAIN | Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM)
+    )
 }
 
 #[cfg(test)]

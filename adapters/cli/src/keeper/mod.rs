@@ -34,9 +34,9 @@ use link::{helper, line, send_stdin};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait, waitpid};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use crate::exit::{Exit, Failed};
+use crate::exit::{Exit, Failed, is_shortage};
 use crate::report::{self, Report};
 use crate::signals::blocked_during;
 
@@ -149,6 +149,7 @@ impl Keeper {
         while !unsent.is_empty() {
             match timeout(TIME_TO_READ, self.orders.write(unsent)).await {
                 Ok(Ok(length)) => unsent.advance(length),
+                Ok(Err(error)) if is_shortage(&error) => sleep(TIME_TO_READ).await,
                 Ok(Err(_)) => return,
                 // the socket is full, so the keeper may be stopped
                 Err(_) => _ = self.tend_children(),
@@ -275,7 +276,7 @@ impl Keeper {
                 report.say(&report::unkillable(pid.as_raw_pid()));
             }
             let pause = if is_reported { 100 } else { 1 };
-            tokio::time::sleep(Duration::from_millis(pause)).await;
+            sleep(Duration::from_millis(pause)).await;
         }
     }
 }

@@ -5,9 +5,11 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::OpenOptions;
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
+use std::net::Shutdown;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 
+use rustix::io::Errno;
 use rustix::process::{
     Pid, Signal, WaitOptions, WaitStatus, getppid, kill_process, setpriority_process, setsid, wait,
 };
@@ -222,7 +224,7 @@ impl Supervision {
 
     /// Watches until all processes have ended, or may go on without the lock.
     fn watch(&mut self, alarm: &DeadlinePoll) -> io::Result<()> {
-        while self.look_at_children() {
+        while self.look_at_children()? {
             let next = self.keep_deadline(Moment::now());
             let witness = self.witness.as_ref().map(|witness| witness.inbox().as_fd());
             let orders = self.quorlock.map(|_| self.orders.get_ref().as_fd());
@@ -248,12 +250,11 @@ impl Supervision {
             // the keeper can't wait for the steps that are left, and they must not outlive the lock
             self.tree.kill();
         }
-        let status = match self.tree.state {
-            CommandState::Ended(status) => status.as_raw(),
-            CommandState::Running | CommandState::Stopped => 0,
+        let CommandState::Ended(status) = self.tree.state else {
+            return Err(Errno::CHILD.into());
         };
         let ended = FromKeeper::Ended(JobEnded {
-            status,
+            status: status.as_raw(),
             was_started: self.was_started(),
             ending: self.ending,
             at: Moment::now(),
@@ -267,7 +268,7 @@ impl Supervision {
 
     /// Updates the state of the command, and waits for adopted processes that have ended. Returns whether there is still a
     /// process to watch.
-    fn look_at_children(&mut self) -> bool {
+    fn look_at_children(&mut self) -> io::Result<bool> {
         loop {
             match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED | WaitOptions::CONTINUED) {
                 Ok(Some((pid, status))) if self.tree.is_command(pid) => {
@@ -292,11 +293,12 @@ impl Supervision {
                 Ok(Some(_)) => {}
                 Ok(None) => break,
                 // there are no children, so all processes of the command have ended
-                Err(_) => return false,
+                Err(Errno::CHILD) => return Ok(false),
+                Err(error) => return Err(error.into()),
             }
         }
         if !self.tree.command_has_ended() {
-            return true;
+            return Ok(true);
         }
         self.tree.look_at_group();
         let left = self.left_running();
@@ -306,9 +308,9 @@ impl Supervision {
         } else if self.background == Background::Leave && self.ending.is_none() {
             self.tell_left_running(&left);
             self.dismiss_witness();
-            return false;
+            return Ok(false);
         }
-        true
+        Ok(true)
     }
 
     /// In a terminal, the shell waits for `quorlock`, so `quorlock` must stop and continue with the command. Usually the
@@ -544,9 +546,10 @@ impl Supervision {
     }
 
     fn tell(&mut self, news: &FromKeeper) {
-        if let Ok(line) = line(news) {
-            // if `quorlock` has died, reading the next order shows that
-            let _ = self.orders.get_mut().write_all(&line);
+        let socket = self.orders.get_mut();
+        if line(news).and_then(|it| socket.write_all(&it)).is_err() {
+            // `quorlock` must not wait for this message. If it has died, reading the next order shows that.
+            let _ = socket.shutdown(Shutdown::Write);
         }
     }
 }

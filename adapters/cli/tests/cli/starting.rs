@@ -359,13 +359,16 @@ fn the_command_does_not_start_while_the_job_is_suspended() {
     assert_eq!(shell.marks().wait_for("done"), "fg\ncommand\n");
 }
 
-/// The source of a library that makes the kernel answer one system call with this `action`; see seccomp(2).
-fn filter_of(call: &str, action: &str) -> String {
-    let source = r"
+/// The source of a library that makes the kernel answer one system call with this `action`; see seccomp(2). It affects the
+/// `process` with this name, and all that it starts.
+fn filter_of(process: &str, call: &str, action: &str) -> String {
+    let source = r#"
+        #define _GNU_SOURCE
         #include <errno.h>
         #include <linux/filter.h>
         #include <linux/seccomp.h>
         #include <stdlib.h>
+        #include <string.h>
         #include <sys/prctl.h>
         #include <sys/syscall.h>
 
@@ -377,16 +380,24 @@ fn filter_of(call: &str, action: &str) -> String {
                 BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
             };
             struct sock_fprog program = {4, steps};
+            if (strcmp(program_invocation_short_name, "NAME")) return;
             if (prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) || prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &program)) abort();
-        }";
-    source.replace("CALL", call).replace("ACTION", action)
+        }"#;
+    source
+        .replace("NAME", process)
+        .replace("CALL", call)
+        .replace("ACTION", action)
 }
 
-/// Status 137 would look like a kill for lack of memory. Only the keeper needs this call.
+/// Status 137 would look like a kill for lack of memory.
 #[test]
 fn a_keeper_that_lacks_a_system_call_is_a_failure_of_the_system() {
     let (fleet, marks) = (Fleet::start(1), Marks::new());
-    let source = filter_of("SYS_timerfd_create", "SECCOMP_RET_ERRNO | EPERM");
+    let source = filter_of(
+        "lock-keeper",
+        "SYS_timerfd_create",
+        "SECCOMP_RET_ERRNO | EPERM",
+    );
     // the keeper fails before or after the grant of a free lock, and always during the wait for a held one
     for _ in 0..2 {
         let ran = outcome(run_preloaded(&fleet, &marks, &source, &["key", "echo"]));
@@ -396,10 +407,47 @@ fn a_keeper_that_lacks_a_system_call_is_a_failure_of_the_system() {
     }
 }
 
+/// With status 0, a job would count as done.
+#[test]
+fn a_keeper_that_cannot_wait_for_the_command_reports_no_success() {
+    let source = filter_of("lock-keeper", "SYS_wait4", "SECCOMP_RET_ERRNO | EPERM");
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let ran = outcome(run_preloaded(&fleet, &marks, &source, &["key", "false"]));
+    assert!([71, 137].contains(&ran.code()), "{}", ran.stderr);
+}
+
+/// Otherwise `quorlock` and the keeper would wait for each other, and the lock would stay held.
+#[test]
+fn a_message_that_the_system_refuses_once_does_not_hang_the_start() {
+    let source = r"
+        #define _GNU_SOURCE
+        #include <errno.h>
+        #include <string.h>
+        #include <sys/socket.h>
+
+        ssize_t send(int socket, const void *bytes, size_t length, int flags) {
+            static int has_failed;
+            if (memmem(bytes, length, WORD, strlen(WORD)) && !has_failed++) return errno = ENOBUFS, -1;
+            return sendto(socket, bytes, length, flags, 0, 0);
+        }";
+    for (word, result) in [("Go", (0, "ran\n")), ("Ready", (137, ""))] {
+        let (fleet, marks) = (Fleet::start(1), Marks::new());
+        let source = source.replace("WORD", &format!(r#""\"{word}\"""#));
+        let ran = outcome(run_preloaded(
+            &fleet,
+            &marks,
+            &source,
+            &["key", "echo", "ran"],
+        ));
+        assert_eq!((ran.code(), &*ran.stdout), result, "{}", ran.stderr);
+        assert_empty(&fleet);
+    }
+}
+
 /// As systemd does with `SystemCallFilter=~@resources`.
 #[test]
 fn the_command_runs_although_a_filter_kills_each_process_that_sets_a_priority() {
-    let source = filter_of("SYS_setpriority", "SECCOMP_RET_KILL_PROCESS");
+    let source = filter_of("quorlock", "SYS_setpriority", "SECCOMP_RET_KILL_PROCESS");
     let (fleet, marks) = (Fleet::start(1), Marks::new());
     let command = run_preloaded(&fleet, &marks, &source, &["key", "echo", "ran"]);
     let ran = outcome(command);
