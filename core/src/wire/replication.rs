@@ -25,10 +25,11 @@ use super::reply::{AcquireReply, Answer, ExtendReply, array, integer};
 /// former owner no longer had the key, pass a count of 0 to `judge`. Then the client reports that loss.
 ///
 /// ```
-/// use quorlock_core::{Replication, commands::{AcquireReply, Answer}};
+/// use quorlock_core::{Replication, commands::{AcquireReply, Answer, Operation}};
 /// use quorlock_resp::Value;
 ///
 /// let both = Replication::new(2);
+/// assert!(both.is_for(Operation::Acquire) && !both.is_for(Operation::Release));
 /// let got = both.count(Value::Integer(1)).unwrap();
 /// let short = AcquireReply::TooFewReplicas { got: 1, wanted: 2 };
 /// assert_eq!(both.judge(Answer::Acquire(Ok(AcquireReply::Granted)), got), Answer::Acquire(Ok(short)));
