@@ -36,6 +36,8 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
         for group in groups {
             let mut observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off)?;
             observer.connect_all(&args.ask).await?;
+            // the scan leaves out a primary that the client learns of meanwhile
+            let knew_all_slots = observer.client.knows_all_slots();
             let scanning = scan(&observer, args.pattern.as_bytes());
             // a seed that is cut off may have given the client an old map of slots
             let ((keys, mut unread), seeds) = join(scanning, observer.seeds_cut_off()).await;
@@ -60,7 +62,7 @@ pub(crate) fn list(args: &ListArgs) -> Result<(Vec<Line>, Exit), Failed> {
                 .iter()
                 .map(|(node, why)| format!("{node}: {why}"))
                 .collect();
-            if !client.knows_all_slots() {
+            if !knew_all_slots || !client.knows_all_slots() {
                 unread.push("the primary of some hash slots is not known".to_owned());
             }
             if unread.len() >= quorum {

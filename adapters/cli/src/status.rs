@@ -66,8 +66,11 @@ async fn ask_nodes(
         (client.nodes(), probe().await)
     };
     let (mut nodes, mut lock, mut kept) = (Vec::new(), None, None);
+    let mut knew_all_slots = false;
     let reading = async {
         observer.connect_all(args).await?;
+        // this comes first, so that `nodes` has each primary of a whole map
+        knew_all_slots = client.knows_all_slots();
         nodes = client.nodes();
         let Some(key) = key else { return Ok(()) };
         let mut status = client.inspect(&key).await.map_err(Failed::usage)?;
@@ -104,7 +107,7 @@ async fn ask_nodes(
     }
     let votes_needed = if client.is_cluster() && lock.is_none() {
         // all primaries must vote, and the client must know one for each slot
-        nodes.len() + usize::from(nodes.is_empty() || !client.knows_all_slots())
+        nodes.len() + usize::from(nodes.is_empty() || !knew_all_slots)
     } else {
         client.votes_needed()
     };

@@ -9,7 +9,7 @@ use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::servers::{Cluster, Options, PRIMARIES, Server, home_of, node_id, slot_of};
 use quorlock_tests::{ports, turn};
 
-use crate::support::{outcome, quorlock_on, wait_until};
+use crate::support::{Marks, Running, outcome, preload, quorlock_on, wait_until};
 
 #[test]
 fn a_key_is_locked_and_found_on_the_primary_that_has_its_slot() {
@@ -490,6 +490,35 @@ fn list_goes_on_if_the_slot_of_its_probe_has_no_primary() {
     // a primary that the client does not know may have more locks
     assert_eq!(list.code(), 69, "{}", list.stderr);
     assert!(list.stderr.contains("may be incomplete"), "{}", list.stderr);
+}
+
+/// `list` scans only the primaries that it knows at the start. The test delays that scan until the client has a whole map.
+#[test]
+fn list_may_be_incomplete_if_a_slot_gets_its_primary_during_the_scan() {
+    let source = r#"
+        #define _GNU_SOURCE
+        #include <fcntl.h>
+        #include <string.h>
+        #include <sys/socket.h>
+        #include <unistd.h>
+
+        ssize_t send(int socket, const void *bytes, size_t length, int flags) {
+            if (memmem(bytes, length, "SCAN", 4) && open("scanning", O_CREAT | O_EXCL, 0600) >= 0) sleep(2);
+            return sendto(socket, bytes, length, flags, 0, 0);
+        }"#;
+    let (_turn, marks) = (turn::take(), Marks::new());
+    let node = whole_cluster(Options::new().with_line("cluster-require-full-coverage no"));
+    Connection::to(&node).order(&["CLUSTER", "DELSLOTS", "0"]);
+    let mut list = quorlock_on("list", &[node.url()], &["--cluster", "--wait", "12s"]);
+    list.env("LD_PRELOAD", preload(&marks, source));
+    list.current_dir(marks.directory());
+    let list = Running::start(list);
+    marks.wait_for("scanning");
+    Connection::to(&node).order(&["CLUSTER", "ADDSLOTS", "0"]);
+    let list = list.finish();
+    assert_eq!(list.code(), 69, "{}", list.stderr);
+    let why = "trusted: the primary of some hash slots is not known";
+    assert!(list.stderr.contains(why), "{}", list.stderr);
 }
 
 /// As in Docker. A command that started under a lock from the seed would be killed, because no renewal reaches the primary.
