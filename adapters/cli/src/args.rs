@@ -173,14 +173,23 @@ impl NodeArgs {
         let files = files.map(|it| it.as_os_str().as_bytes());
         let values = files.chain(self.server_name.as_deref().map(str::as_bytes));
         let in_option = values.filter_map(stray).find(|it| *it != STRAY_PEM);
-        // `user:alice@example.com` may be a key, but not after `--node user:alice@host`
-        let mut logins = self.nodes.iter().filter_map(|it| it.get(..=it.rfind('@')?));
-        let repeats_login =
-            logins.any(|it| words.iter().any(|word| word.starts_with(it.as_bytes())));
+        // `user:alice@example.com` may be a key, but not after `--node user:password@host`
+        let bare_nodes = self.nodes.iter().filter(|it| !it.contains("://"));
+        let users: Vec<_> = bare_nodes.filter_map(|it| user_of(it)).collect();
+        let has_user = |word: &&[u8]| {
+            user_of(&String::from_utf8_lossy(word)).is_some_and(|it| users.contains(&it))
+        };
+        let repeats_login = words.iter().any(has_user);
         in_option
             .or_else(|| words.iter().copied().find_map(stray))
             .or(repeats_login.then_some(STRAY_URL))
     }
+}
+
+/// The user in `USER:PASSWORD@HOST`.
+fn user_of(word: &str) -> Option<&str> {
+    let (login, _) = word.rsplit_once('@')?;
+    login.split_once(':').map(|(user, _)| user)
 }
 
 /// Whether this process is a part of the command of another `quorlock run`.
@@ -231,9 +240,14 @@ fn hide_secrets(error: clap::Error) -> clap::Error {
     // clap leaves out the value of an unknown option after `=`, but not after another sign
     let is_sign = |it: char| !it.is_alphanumeric() && it != '-' && it != '_';
     let has_value = |word: &String| word.starts_with("--") && word.contains(is_sign);
-    let is_joined = error.kind() == ErrorKind::UnknownArgument && words.iter().any(has_value);
+    let is_unknown = error.kind() == ErrorKind::UnknownArgument;
+    let is_joined = is_unknown && words.iter().any(has_value);
+    let is_node = is_unknown && words.iter().any(|word| user_of(word).is_some());
     let stray = words.iter().find_map(|word| stray(word.as_bytes()));
-    stray.or(is_joined.then_some(JOINED)).map_or(error, refusal)
+    let hidden = stray
+        .or(is_joined.then_some(JOINED))
+        .or(is_node.then_some(STRAY_URL));
+    hidden.map_or(error, refusal)
 }
 
 /// Returns an error if `word` is the URL of a node, a ticket or a PEM text, because these may contain a secret. For example, after

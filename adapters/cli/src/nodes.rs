@@ -187,7 +187,7 @@ impl PasswordFile {
             } else {
                 // the user may have given the password itself
                 format!(
-                    "the file of --password-file can't be read: {error}; give the name of a file, not the password"
+                    "the file of --password-file can't be read: {error}; check the path, and give the name of a file, not the password"
                 )
             })
         })?;
