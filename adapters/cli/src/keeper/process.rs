@@ -22,6 +22,7 @@ use super::tree::{
 use super::witness::Witness;
 use crate::args::Background;
 use crate::deadline::{Deadline, DeadlinePoll, Moment};
+use crate::exit::is_shortage;
 use crate::report::LeftRunning;
 use crate::signals::{Signals, block_uncaught, blocked_during, own_status, unblock};
 
@@ -163,7 +164,8 @@ fn read_orders(from: &mut impl BufRead, partial: &mut Vec<u8>) -> (Vec<ToKeeper>
         match from.read_until(b'\n', partial) {
             Ok(1..) => {}
             Ok(0) => return (orders, false),
-            Err(error) => return (orders, error.kind() == ErrorKind::WouldBlock),
+            // `WouldBlock` counts as a shortage too
+            Err(error) => return (orders, is_shortage(&error)),
         }
         match serde_json::from_slice(&mem::take(partial)) {
             Ok(ToKeeper::Signal(signal)) if !signals.insert(signal) => {}
@@ -178,7 +180,6 @@ fn time_to_kill(process: Pid) -> Duration {
 
 #[derive(Debug)]
 struct Supervision {
-    /// See [`Assignment`].
     background: Background,
     kill_after: Duration,
     tree: ProcessTree,
@@ -547,7 +548,14 @@ impl Supervision {
 
     fn tell(&mut self, news: &FromKeeper) {
         let socket = self.orders.get_mut();
-        if line(news).and_then(|it| socket.write_all(&it)).is_err() {
+        // a message is short, so the socket takes all of it or nothing
+        let mut write = || socket.write_all(&line(news)?);
+        let mut sent = write();
+        if sent.as_ref().is_err_and(is_shortage) {
+            std::thread::sleep(Duration::from_millis(1));
+            sent = write();
+        }
+        if sent.is_err() {
             // `quorlock` must not wait for this message. If it has died, reading the next order shows that.
             let _ = socket.shutdown(Shutdown::Write);
         }
@@ -576,6 +584,22 @@ mod tests {
             (TIME_PER_THREAD * 100..TIME_PER_THREAD * 300).contains(&time),
             "{time:?}"
         );
+    }
+
+    #[test]
+    fn a_read_that_lacks_memory_is_not_the_end_of_quorlock() {
+        struct Failing(Errno);
+
+        impl io::Read for Failing {
+            fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+                Err(self.0.into())
+            }
+        }
+
+        for (error, is_open) in [(Errno::NOMEM, true), (Errno::CONNRESET, false)] {
+            let read = read_orders(&mut BufReader::new(Failing(error)), &mut Vec::new());
+            assert_eq!(read.1, is_open, "{error}");
+        }
     }
 
     #[test]

@@ -430,7 +430,7 @@ fn a_message_that_the_system_refuses_once_does_not_hang_the_start() {
             if (memmem(bytes, length, WORD, strlen(WORD)) && !has_failed++) return errno = ENOBUFS, -1;
             return sendto(socket, bytes, length, flags, 0, 0);
         }";
-    for (word, result) in [("Go", (0, "ran\n")), ("Ready", (137, ""))] {
+    for word in ["Go", "Ready"] {
         let (fleet, marks) = (Fleet::start(1), Marks::new());
         let source = source.replace("WORD", &format!(r#""\"{word}\"""#));
         let ran = outcome(run_preloaded(
@@ -439,7 +439,7 @@ fn a_message_that_the_system_refuses_once_does_not_hang_the_start() {
             &source,
             &["key", "echo", "ran"],
         ));
-        assert_eq!((ran.code(), &*ran.stdout), result, "{}", ran.stderr);
+        assert_eq!((ran.code(), &*ran.stdout), (0, "ran\n"), "{}", ran.stderr);
         assert_empty(&fleet);
     }
 }
