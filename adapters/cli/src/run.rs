@@ -380,15 +380,12 @@ async fn warn_of_own_lock(keys: &Keys, permits: Option<u32>, report: &Report) ->
 }
 
 fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
-    let conflict = args.conflict_exit_code.map_or(Exit::NOT_YET, Exit::new);
     let exit = match error {
         AcquireError::BadKeys(_) | AcquireError::BadRequest { .. } => Exit::USAGE,
-        // the adoption has used up the ticket
-        AcquireError::Expired { .. } if args.ticket.is_some() => conflict,
         AcquireError::Contended { refusal, .. } | AcquireError::Deadline { refusal }
             if shows_rival(refusal) =>
         {
-            conflict
+            args.conflict_exit_code.map_or(Exit::NOT_YET, Exit::new)
         }
         // no other client has kept us from the lock, so `-E 0` must not turn these into a success
         _ if error.was_granted_too_late() => Exit::LOST,
@@ -491,7 +488,7 @@ mod tests {
     use super::*;
     use crate::args::tests::parse;
 
-    /// Calls `refused` directly: the error needs a pause of the process right after the grant, and a test can't arrange that.
+    /// Calls `refused` directly, because a test can't pause the process between the grant and the waiting task.
     #[test]
     fn a_lease_that_ends_before_the_start_is_a_loss_and_no_conflict() {
         let keys = Keys::from(Bytes::from_static(b"key"));
