@@ -184,6 +184,9 @@ impl Semaphore {
                 _ if !left().is_zero() => {}
                 // the caller was paused, and a request without any time would blame the nodes
                 Some((_, Err(error))) if error.was_granted_too_late() => return Err(error),
+                Some((_, Err(error))) if error.is_final() && permits.len() == 1 => {
+                    return Err(error);
+                }
                 Some(_) | None => return Err(out_of_time(permit, patience)),
             }
         }
