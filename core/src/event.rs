@@ -390,7 +390,8 @@ pub struct NodeChange {
 #[non_exhaustive]
 pub enum Warning {
     /// This user can't end its earlier connections, which needs `INFO` and `CLIENT KILL`. If a broken connection leaves an acquire
-    /// behind, only the deadline of that acquire stops it, by the clock of the server.
+    /// behind, only the deadline of that acquire stops it, by the clock of the server. This is also the warning if a `CLIENT KILL` has
+    /// failed although it is allowed. Then the acquires of the old connection have no deadline, and may leave a key for one lease.
     CannotKill,
     /// The node belongs to a Redis Cluster, but the client has it in [`Config::nodes`](crate::Config::nodes). So it can lock only
     /// the keys of this node.
@@ -412,8 +413,7 @@ impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::CannotKill => {
-                "INFO or CLIENT KILL is not allowed: a command from a broken connection may still run, up to \
-                 its deadline"
+                "INFO or CLIENT KILL is not allowed, or has failed: a command from a broken connection may still run"
             }
             Self::InCluster => {
                 "it belongs to a Redis Cluster, and may have only some of the keys: add --cluster, or set `cluster` \

@@ -141,7 +141,7 @@ impl AcquireError {
         }
     }
 
-    /// Whether the nodes have granted the lock, but its lease was over before the caller got it. So no other client was in the way.
+    /// Whether the nodes have granted the lock or one of its parts, but it was lost before the caller got it.
     #[must_use]
     pub fn was_granted_too_late(&self) -> bool {
         let is_late = |(_, it): &(String, Problem)| *it == Problem::GrantTooLate;

@@ -165,7 +165,7 @@ fn plain_url(text: &str) -> String {
     if url.scheme().ends_with("unix") {
         return format!("unix://{}", url.path());
     }
-    // before such an `@`, redis-rs may have taken the start of a password for the host or the port
+    // an `@` after the host may end a password, and then redis-rs has taken its start for the address
     let mut after_host = [Some(url.path()), url.query(), url.fragment()].into_iter();
     let has_late_at = after_host.any(|part| part.is_some_and(|it| it.contains('@')));
     let Some(host) = url.host_str().filter(|_| !has_late_at) else {

@@ -460,7 +460,7 @@ impl Nodes {
     }
 
     /// Whether the server may still execute a command of an old connection. It may if that connection ended at `from` or later,
-    /// and this user may not run `CLIENT KILL`.
+    /// and `CLIENT KILL` is forbidden or has failed.
     pub(crate) fn may_execute_stale(&self, node: NodeId, from: Instant) -> bool {
         let entry = self.entries.get(node.index());
         entry.is_some_and(|entry| {
