@@ -16,9 +16,9 @@ use std::env;
 use std::sync::{Arc, Mutex};
 
 use quorlock_driver::{
-    AcquireError, Client, Drift, ExtendError, Fairness, Fencing, Holder, Job, JobRun, JobTurn,
-    Limits, LostCause, Problem, Replication, Request, RequestError, RestartCheck, RunError,
-    Runtime, Ticket, TicketError, Verdict,
+    AcquireError, Client, Drift, ExtendError, Fairness, Fencing, Guard, Holder, Job, JobRun,
+    JobTurn, Limits, LostCause, Problem, Replication, Request, RequestError, RestartCheck,
+    RunError, Runtime, Ticket, TicketError, Verdict,
 };
 use quorlock_groups::{MultiRequest, Placement, Semaphore, Shards, ShardsError, permit_keys};
 use quorlock_simulation::hosts::Hosts;
@@ -1466,15 +1466,20 @@ fn a_full_semaphore_does_not_blame_healthy_nodes() {
     });
 }
 
+/// A semaphore of the permits `held` and `free`, whose leases are not renewed, and the guard of a rival for `held`.
+fn half_full_semaphore(world: &Hosts) -> (Semaphore, Guard) {
+    let [rival, client] = connected(world);
+    let held = world.run(rival.lock("held").acquire()).unwrap();
+    let permits = ["held", "free"].map(|key| client.lock(key).auto_extend(false));
+    (Semaphore::over(permits), held)
+}
+
 /// The task of the caller is blocked for longer than the lease, right after it has asked for the free permit.
 #[test]
 fn a_held_permit_does_not_hide_that_a_free_one_was_granted_too_late() {
     assert!(always(|seed| {
         let world = Hosts::new(1, seed);
-        let [rival, client] = connected(&world);
-        let _held = world.run(rival.lock("held").acquire()).unwrap();
-        let permits = ["held", "free"].map(|key| client.lock(key).auto_extend(false));
-        let permits = Semaphore::over(permits);
+        let (permits, _held) = half_full_semaphore(&world);
         world.clone().run(async move {
             let mut trying = pin!(permits.acquire_within(Duration::ZERO));
             while world.look(0, &"free".into()).is_none() {
@@ -1492,10 +1497,7 @@ fn a_held_permit_does_not_hide_that_a_free_one_was_granted_too_late() {
 fn a_late_caller_of_a_semaphore_blames_neither_nodes_nor_rivals() {
     assert!(always(|seed| {
         let world = Hosts::new(1, seed);
-        let [rival, client] = connected(&world);
-        let _held = world.run(rival.lock("held").acquire()).unwrap();
-        let permits = ["held", "free"].map(|key| client.lock(key).auto_extend(false));
-        let permits = Semaphore::over(permits);
+        let (permits, _held) = half_full_semaphore(&world);
         world.clone().run(async move {
             let mut waiting = pin!(permits.acquire_within(SECOND));
             assert!(within(&world, Duration::ZERO, &mut waiting).await.is_none());
