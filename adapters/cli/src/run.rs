@@ -399,7 +399,7 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
     };
     // the client knows the reason only after its time to connect, which may be longer than this wait
     let is_connecting = matches!(error, AcquireError::Unreachable { refusal }
-        if refusal.problems.iter().any(|(_, it)| *it == Problem::Connecting));
+        if refusal.has(|it| *it == Problem::Connecting));
     let mut error = match (error, args.permits) {
         (AcquireError::Contended { .. }, Some(permits)) => {
             format!("got none of the {permits} permits of {keys}: {error}")
@@ -427,7 +427,7 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
 
 /// Whether a node has shown another client. A token that is too low does not: the counter may come from our own earlier request.
 fn shows_rival(refusal: &Refusal) -> bool {
-    refusal.problems.iter().any(|(_, it)| {
+    refusal.has(|it| {
         matches!(
             it,
             Problem::Held(_)
@@ -441,8 +441,7 @@ fn shows_rival(refusal: &Refusal) -> bool {
 
 /// A hint for a lock that is blocked for much longer than any lease.
 fn why_so_long(refusal: &Refusal) -> &'static str {
-    let mut problems = refusal.problems.iter();
-    if problems.any(|(_, it)| matches!(it, Problem::Held(_) | Problem::Marked)) {
+    if refusal.has(|it| matches!(it, Problem::Held(_) | Problem::Marked)) {
         "The key lasts much longer than --max-ttl: it may be the mark of a job, or the clock of a server was set back. See \
          `quorlock status`"
     } else {
@@ -454,12 +453,11 @@ fn why_so_long(refusal: &Refusal) -> &'static str {
 /// Whether a short `--ttl` has ended a single try while nodes could still have answered.
 fn is_cut_short(refusal: &Refusal, args: &RunArgs) -> bool {
     let limit = args.ttl() / 2;
-    let mut problems = refusal.problems.iter();
     args.wait().is_zero()
         && args.ticket.is_none()
         && limit < Timing::DEFAULT.round_timeout
         && limit <= refusal.waited
-        && problems.any(|(_, it)| matches!(it, Problem::Connecting | Problem::Silent))
+        && refusal.has(|it| matches!(it, Problem::Connecting | Problem::Silent))
 }
 
 /// The variables that tell the command about its lock. `until` is the end of the first lease.

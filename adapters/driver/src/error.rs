@@ -144,9 +144,8 @@ impl AcquireError {
     /// Whether the nodes have granted the lock or one of its parts, but it was lost before the caller got it.
     #[must_use]
     pub fn was_granted_too_late(&self) -> bool {
-        let is_late = |(_, it): &(String, Problem)| *it == Problem::GrantTooLate;
         matches!(self, Self::Expired { .. })
-            || matches!(self, Self::Deadline { refusal } if refusal.problems.iter().any(is_late))
+            || matches!(self, Self::Deadline { refusal } if refusal.has(|it| *it == Problem::GrantTooLate))
     }
 
     /// The request and the answers of the nodes, if they were asked.
@@ -271,12 +270,16 @@ pub struct Refusal {
 }
 
 impl Refusal {
+    /// Whether any node has a [problem](Self::problems) of this kind.
+    pub fn has(&self, is_kind: impl Fn(&Problem) -> bool) -> bool {
+        self.problems.iter().any(|(_, it)| is_kind(it))
+    }
+
     /// Explains the refusal. Nodes refuse a used ticket even if the lock is free.
     fn why_contended(&self, free_in: Option<Duration>) -> String {
         let client = if self.held_here { "this" } else { "another" };
-        let has = |is_kind: fn(&Problem) -> bool| self.problems.iter().any(|(_, it)| is_kind(it));
-        let is_only_queued = has(|it| matches!(it, Problem::NotNext(_)))
-            && !has(|it| matches!(it, Problem::Held(_)));
+        let is_only_queued = self.has(|it| matches!(it, Problem::NotNext(_)))
+            && !self.has(|it| matches!(it, Problem::Held(_)));
         if self.had_ticket {
             return "the ticket was used, or its lease has ended".to_owned();
         }
@@ -290,8 +293,10 @@ impl Refusal {
             Some(span) => format!(
                 "{client} client holds it, for {span:.1?} at most unless it extends the lease"
             ),
-            None if has(|it| *it == Problem::TokenTooLow) => format!("{client} client was faster"),
-            None if has(|it| *it == Problem::Held(None)) => {
+            None if self.has(|it| *it == Problem::TokenTooLow) => {
+                format!("{client} client was faster")
+            }
+            None if self.has(|it| *it == Problem::Held(None)) => {
                 format!("{client} client holds it without a time limit")
             }
             None => format!("{client} client holds it"),
@@ -307,7 +312,7 @@ impl Refusal {
 
     /// If enough nodes answer, a quarantine is the reason, and not the network.
     fn why_unreachable(&self) -> String {
-        if self.problems.iter().any(|(_, it)| *it == Problem::Marked) {
+        if self.has(|it| *it == Problem::Marked) {
             return "the job may be done, but too few nodes have answered in time to know that"
                 .to_owned();
         }
