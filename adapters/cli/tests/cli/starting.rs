@@ -418,7 +418,7 @@ fn a_keeper_that_cannot_wait_for_the_command_reports_no_success() {
 
 /// Otherwise `quorlock` and the keeper would wait for each other, and the lock would stay held.
 #[test]
-fn a_message_that_the_system_refuses_once_does_not_hang_the_start() {
+fn a_message_that_the_system_refuses_does_not_hang_the_start() {
     let source = r"
         #define _GNU_SOURCE
         #include <errno.h>
@@ -426,12 +426,18 @@ fn a_message_that_the_system_refuses_once_does_not_hang_the_start() {
         #include <sys/socket.h>
 
         ssize_t send(int socket, const void *bytes, size_t length, int flags) {
-            static int has_failed;
-            if (memmem(bytes, length, WORD, strlen(WORD)) && !has_failed++) return errno = ENOBUFS, -1;
+            static int failed;
+            if (memmem(bytes, length, WORD, strlen(WORD)) && failed++ < TIMES) return errno = ENOBUFS, -1;
             return sendto(socket, bytes, length, flags, 0, 0);
         }";
-    for word in ["Go", "Ready"] {
+    // the keeper gives up after its second try
+    for (word, times, result) in [
+        ("Go", "1", (0, "ran\n")),
+        ("Ready", "1", (0, "ran\n")),
+        ("Ready", "2", (137, "")),
+    ] {
         let (fleet, marks) = (Fleet::start(1), Marks::new());
+        let source = source.replace("TIMES", times);
         let source = source.replace("WORD", &format!(r#""\"{word}\"""#));
         let ran = outcome(run_preloaded(
             &fleet,
@@ -439,7 +445,7 @@ fn a_message_that_the_system_refuses_once_does_not_hang_the_start() {
             &source,
             &["key", "echo", "ran"],
         ));
-        assert_eq!((ran.code(), &*ran.stdout), (0, "ran\n"), "{}", ran.stderr);
+        assert_eq!((ran.code(), &*ran.stdout), result, "{}", ran.stderr);
         assert_empty(&fleet);
     }
 }
