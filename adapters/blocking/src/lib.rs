@@ -58,6 +58,7 @@ impl BlockingClient {
     }
 
     /// Takes a lock away from its holder, who notices this at its next renewal. Returns who has the lock afterwards.
+    /// If keys without a quorum block the lock, this first waits for up to 5 s; see [`Client::unlock`](quorlock_tokio::Client::unlock).
     ///
     /// # Errors
     /// The key is not valid for a lock, the client is closed, or too many inspections or releases are pending.

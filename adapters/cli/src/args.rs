@@ -412,6 +412,8 @@ pub(crate) enum Action {
     /// This also removes the mark of a job that is done (`quorlock run --every`), so that the job can run again. Then it shows who
     /// has the lock. With `quorlock run --permits`, the locks are KEY#0, KEY#1 and so on.
     ///
+    /// If keys without a quorum block the lock, this first waits for about 5 s, because their owner may be just getting the lock.
+    ///
     /// Exit status: 0 the holder does not have the lock any more; 64 bad arguments; 69 it may still have the lock.
     Unlock(LockArgs),
     /// Show all locks that are held, and who holds them.

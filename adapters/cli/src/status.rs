@@ -86,7 +86,12 @@ async fn ask_nodes(
             nodes.retain(|node| status.nodes.iter().any(|(name, _)| *name == node.name));
         }
         // if this takes too long, the line shows the owner instead of the client's name
-        observer.find_holders([&status], left()).await;
+        let at_least = if unlock {
+            args.wait / 4
+        } else {
+            Duration::ZERO
+        };
+        observer.find_holders([&status], left().max(at_least)).await;
         lock = Some((observer.holding(&status).line(&key), status));
         Ok(())
     };

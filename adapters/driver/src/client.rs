@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorlock_core::event::{Holder, Inspected};
 use quorlock_core::{
     CommandError, CoreClient, InspectFor, Instant, Keys, NodeSet, Owner, Problem, RequestError,
-    StoredLock,
+    StoredLock, Timing,
 };
 use smallvec::SmallVec;
 
@@ -92,7 +92,7 @@ impl Client {
     ///
     /// This asks all connected nodes that vote on the key, also those in quarantine. In the first 500 ms of a client, it waits
     /// for the connections that it needs; [`ready`](Self::ready) can wait longer. It waits as long for a new primary of a
-    /// cluster. A node that does not answer can delay this by 5 s ([`Timing::round_timeout`](quorlock_core::Timing::round_timeout)).
+    /// cluster. A node that does not answer can delay this by 5 s ([`Timing::round_timeout`]).
     ///
     /// ```no_run
     /// # async fn example(client: &quorlock_driver::Client) -> Result<(), quorlock_driver::RequestError> {
@@ -148,11 +148,15 @@ impl Client {
     /// holder. That also undoes a repair by the former holder.
     ///
     /// An owner without a quorum may be a distant client that is just getting the lock. So this deletes its keys only if the
-    /// other nodes are too few to grant the lock, or if the keys last longer than `max_ttl`.
+    /// other nodes are too few to grant the lock, or if the keys last longer than `max_ttl`. First it waits until the round of
+    /// that owner must be over. That takes half of the time that the keys have left, up to a limit. The limit is 5 s, or
+    /// [`Timing::round_timeout`] if you have raised it. The wait ends early if the owner wins or gives up.
     ///
     /// This may delete or keep the wrong key:
-    /// * if the commands of another client take longer than 200 ms, including its time to connect to a node, or
-    /// * if another client gets the lock while this reads the nodes, and some of them do not answer.
+    /// * if a repair of the former holder takes longer than 200 ms,
+    /// * if another client counts a grant after that wait, because it was paused or has a longer `round_timeout`, or
+    /// * if some nodes do not answer. An owner that would have a quorum with them counts as the holder, and loses its keys at
+    ///   once, although it may be just getting the lock.
     ///
     /// # Errors
     /// The key is not valid for a lock, the client is closed, or too many inspections or releases are pending.
@@ -186,30 +190,50 @@ impl Client {
         let mut owners = found.owners();
         let mut old = owners.iter().copied().filter(|it| !may_be_new(*it));
         old.try_for_each(remove)?;
-        let status = self.inspect(&key).await?;
+        let mut status = self.inspect(&key).await?;
 
         // The key is deleted at different times too. A renewal in between may win, and repair the nodes that were first.
         // Together with a node that has kept the key, they can be a quorum.
-        let (left, has_errors) = (status.owners(), status.nodes.iter().any(|it| it.1.is_err()));
-        // a mark that is there now may be that of a later run
-        owners.retain(|it| *it != Owner::DONE && (has_errors || left.contains(it)));
+        // A mark that is there now may be that of a later run.
+        owners.retain(|it| *it != Owner::DONE && status.may_have_key_of(*it));
         let max_ttl = self.handle.state.config.max_ttl.as_duration();
         let is_in_the_way =
             |status: &LockStatus, it| self.is_blocked(status) || status.outlasts(it, max_ttl);
         owners.retain(|it| !may_be_new(*it) || is_in_the_way(&status, *it));
-        if owners.is_empty() {
-            return Ok(status);
+
+        // A client counts its vote even if we delete that key. So the key of a new owner must stay until its round is over.
+        let new = owners.iter().filter(|it| may_be_new(**it));
+        let rest = new.map(|it| self.rest_of_round(found, *it)).max();
+        let rounds_end = self.now() + rest.unwrap_or_default();
+        while !owners.is_empty() {
+            let is_over = rounds_end <= self.now();
+            self.wait_while(IN_TRANSIT, |_| true).await;
+            status = self.inspect(&key).await?;
+            owners.retain(|it| {
+                // a node that misses one read must not end the wait, so only the last read decides who may have won
+                let may_have_won = is_over && may_hold(&status, *it);
+                let blocks = status.may_have_key_of(*it) && is_in_the_way(&status, *it);
+                !may_be_new(*it) || blocks && !may_have_won
+            });
+            let due: Vec<_> = owners
+                .extract_if(.., |it| is_over || !may_be_new(*it))
+                .collect();
+            if !due.is_empty() {
+                due.into_iter().try_for_each(remove)?;
+                status = self.inspect(&key).await?;
+            }
         }
-        self.wait_while(IN_TRANSIT, |_| true).await;
-        let status = self.inspect(&key).await?;
-        owners.retain(|it| {
-            !may_be_new(*it) || is_in_the_way(&status, *it) && !may_hold(&status, *it)
-        });
-        if owners.is_empty() {
-            return Ok(status);
-        }
-        owners.into_iter().try_for_each(remove)?;
-        self.inspect(&key).await
+        Ok(status)
+    }
+
+    /// How long the round of this owner can still last. A round ends before half of its lease is over. A key without a lease is
+    /// from no round.
+    fn rest_of_round(&self, status: &LockStatus, owner: Owner) -> Duration {
+        // other clients may have the default, even if this one gives up earlier
+        let timing = self.handle.state.config.timing;
+        let longest = timing.round_timeout.max(Timing::DEFAULT.round_timeout);
+        let left = status.leases_of(owner).flatten().max();
+        longest.min(left.unwrap_or_default() / 2)
     }
 
     /// Whether no client holds a lock, and too few of the nodes that vote are free to grant it.
@@ -520,12 +544,21 @@ impl LockStatus {
         self.nodes.iter().filter_map(|(_, it)| it.as_ref().ok())
     }
 
+    /// Whether a node has a key of this owner, or could not be read.
+    fn may_have_key_of(&self, owner: Owner) -> bool {
+        self.leases_of(owner).next().is_some() || self.nodes.iter().any(|it| it.1.is_err())
+    }
+
+    /// How long each key of this owner still lasts; `None` for a key that never expires.
+    fn leases_of(&self, owner: Owner) -> impl Iterator<Item = Option<Duration>> {
+        let is_own = move |it: &&StoredLock| it.owner.as_deref() == Some(&owner.text());
+        self.stored().filter(is_own).map(|it| it.left)
+    }
+
     /// Whether a key of this owner lasts longer than `span`.
     fn outlasts(&self, owner: Owner, span: Duration) -> bool {
-        let mut own = self
-            .stored()
-            .filter(|it| it.owner.as_deref() == Some(&owner.text()));
-        own.any(|it| it.left.is_none_or(|left| left > span))
+        let mut leases = self.leases_of(owner);
+        leases.any(|left| left.is_none_or(|left| left > span))
     }
 
     /// The owners on all nodes, each once and in the order of the nodes. Values that are not from quorlock are left out.

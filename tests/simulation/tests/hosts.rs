@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use quorlock_driver::{
     AcquireError, Client, Drift, ExtendError, Fairness, Fencing, Guard, Holder, Job, JobRun,
     JobTurn, Limits, LostCause, Problem, Replication, Request, RequestError, RestartCheck,
-    RunError, Runtime, Ticket, TicketError, Verdict,
+    RunError, Runtime, Ticket, TicketError, Timing, Ttl, Verdict,
 };
 use quorlock_groups::{MultiRequest, Placement, Semaphore, Shards, ShardsError, permit_keys};
 use quorlock_simulation::hosts::Hosts;
@@ -2242,6 +2242,105 @@ fn unlock_deletes_a_key_without_a_quorum_only_if_it_still_blocks_the_lock() {
         let is_kept = world.look(0, &"key".into()).is_some();
         assert_eq!(is_kept, gives_up || freezes, "{gives_up}, {freezes}");
     }
+}
+
+/// A client has two of four nodes, so it blocks the lock. Its commands to the other two are late. If `unlock` deleted its keys, the
+/// client would still count those votes, and the next client would get the same nodes.
+#[test]
+fn unlock_does_not_delete_a_vote_that_can_still_win() {
+    for delay in [100, 300, 1_000, 3_000, 4_900].map(Duration::from_millis) {
+        let world = Hosts::new(4, 0);
+        // by default, the client would replace its silent connections after a second
+        let timing = Timing {
+            stall_after: INTERVAL,
+            stall_limit: INTERVAL,
+            ..Timing::DEFAULT
+        };
+        let slow = world.builder().timing(timing).build().unwrap();
+        pass(&world, SECOND);
+        world.clog(2, delay);
+        world.clog(3, INTERVAL);
+        world.clone().run(async move {
+            let began = world.time();
+            let first = world.spawn(slow.lock("key").try_acquire());
+            let operator = world.builder().build().unwrap();
+            operator.unlock("key").await.unwrap();
+            let took = world.time().saturating_sub(began);
+            let first = first.await.unwrap();
+            let second = operator.lock("key").try_acquire().await;
+            assert!(first.is_held(), "{delay:?}");
+            assert!(second.is_err(), "two holders with a delay of {delay:?}");
+            assert!(took < delay + SECOND / 2, "{took:?} for {delay:?}");
+        });
+    }
+}
+
+/// Dead owners have three of four nodes. Some nodes miss a read, so for a moment they seem to have no keys, or a quorum.
+#[test]
+fn a_missed_read_changes_neither_the_wait_nor_the_result_of_unlock() {
+    for (cut_at, cut) in [(Duration::ZERO, &[0, 1, 2][..]), (SECOND, &[3])] {
+        let world = Hosts::new(4, 0);
+        let [operator] = connected(&world);
+        world.clone().run(async move {
+            let mut keys = Vec::new();
+            for nodes in [&["127.0.0.1:1", "127.0.0.1:2"][..], &["127.0.0.1:3"]] {
+                let stray = world.empty_builder().nodes(nodes).unwrap().build().unwrap();
+                let request = stray.lock("key").auto_extend(false);
+                keys.push(request.acquire().await.unwrap());
+            }
+            let found = operator.inspect("key").await.unwrap();
+            let (began, trouble) = (world.time(), world.clone());
+            let _trouble = world.spawn(async move {
+                trouble.sleep(cut_at).await;
+                for node in cut {
+                    trouble.refuse(*node, SECOND / 3);
+                    trouble.cut(*node);
+                }
+            });
+            world.sleep(Duration::from_millis(1)).await;
+            let status = operator.unlock_owners("key", &found).await.unwrap();
+            assert_eq!(status.holder, Holder::Free, "{cut:?}");
+            assert!(world.time() > began + SECOND * 9 / 2, "{cut:?}");
+        });
+    }
+}
+
+/// A round lasts for half of its lease, and at most for 5 s.
+#[test]
+fn unlock_frees_a_blocked_lock_before_its_keys_expire() {
+    for (ttl, round) in [(SECOND * 4, SECOND * 2), (INTERVAL, SECOND * 5)] {
+        let world = Hosts::new(3, 0);
+        let [operator] = connected(&world);
+        world.clone().run(async move {
+            let mut keys = Vec::new();
+            for node in ["127.0.0.1:1", "127.0.0.1:2"] {
+                let builder = world.empty_builder().nodes([node]).unwrap();
+                let stray = builder.max_ttl(Ttl::new(ttl).unwrap()).build().unwrap();
+                let request = stray.lock("key").ttl(ttl).auto_extend(false);
+                keys.push(request.acquire().await.unwrap());
+            }
+            let began = world.time();
+            assert_eq!(operator.unlock("key").await.unwrap().holder, Holder::Free);
+            let took = world.time().saturating_sub(began);
+            assert!(round <= took && took < round + SECOND / 2, "{took:?}");
+        });
+    }
+}
+
+/// The other nodes are in quarantine, so the lock stays blocked.
+#[test]
+fn unlock_does_not_wait_for_an_owner_that_has_given_up() {
+    let world = Hosts::new(3, 0);
+    (1..3).for_each(|node| world.restart_empty(node));
+    let [operator] = connected(&world);
+    let [stray, _] = client_for_each_node(&world);
+    let guard = world.run(stray.lock("key").acquire()).unwrap();
+    let began = world.time();
+    let unlocked = world.spawn(async move { operator.unlock("key").await });
+    pass(&world, SECOND);
+    world.run(guard.release());
+    world.run(unlocked).unwrap();
+    assert!(world.time() < began + SECOND * 3 / 2);
 }
 
 /// Too few nodes are free because of the new holder. So the other key is not in the way.

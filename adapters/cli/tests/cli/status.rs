@@ -1,6 +1,8 @@
 //! `quorlock status` shows which nodes vote and who holds a lock, with or without a quorum.
 
 use core::time::Duration;
+use std::thread;
+use std::time::Instant;
 
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::proxy::{Link, Proxy};
@@ -364,6 +366,43 @@ fn unlock_says_why_it_leaves_a_key() {
         node.order(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
         assert_reason("may still have the key");
     }
+}
+
+/// The wait for the owner's round takes longer than `--wait`, and that is no failure.
+#[test]
+fn unlock_gives_the_owner_of_a_blocking_key_the_time_of_a_round() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(4);
+    for server in &fleet[..2] {
+        hold_as(server, "distant", "a").call(&["PEXPIRE", "key", "6000"]);
+    }
+    let began = Instant::now();
+    let told = outcome(quorlock_on("unlock", &fleet.urls(), &["key"]));
+    let took = began.elapsed();
+    assert_eq!((told.code(), &*told.stderr), (0, ""));
+    assert!(told.stdout.contains("`key`: free"), "{}", told.stdout);
+    assert!((2_500..5_500).contains(&took.as_millis()), "{took:?}");
+}
+
+/// The owner gets its third node after `--wait` is over.
+#[test]
+fn unlock_leaves_the_lock_to_an_owner_that_wins_meanwhile_and_names_it() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(4);
+    let vote = |server: &Server| hold_as(server, "distant", "a");
+    let _connections = [&fleet[0], &fleet[1]].map(vote).map(|mut node| {
+        node.call(&["PEXPIRE", "key", "10000"]);
+        node
+    });
+    let told = thread::scope(|scope| {
+        let unlock = scope.spawn(|| outcome(quorlock_on("unlock", &fleet.urls(), &["key"])));
+        thread::sleep(Duration::from_millis(2_500));
+        let _connection = vote(&fleet[2]);
+        unlock.join().unwrap()
+    });
+    assert_eq!(told.code(), 0, "{}", told.stderr);
+    let last = told.stdout.lines().last().unwrap();
+    assert!(last.contains("held by distant"), "{}", told.stdout);
 }
 
 /// The two other nodes may have the mark of a job, which would block the lock.
