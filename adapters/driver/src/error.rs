@@ -339,11 +339,13 @@ impl Refusal {
     }
 }
 
-/// When a quarantine ends for a new client too. `None` after a wrong clock, because each new client starts that quarantine again.
+/// When a quarantine ends for a new client too. `None` after a wrong clock, because each new client may start it again.
 fn ends_in(Quarantine { cause, left }: Quarantine) -> Option<Duration> {
     let is_clock = matches!(
         cause,
-        QuarantineCause::ClockApart(_) | QuarantineCause::ClockSetBack
+        QuarantineCause::ClockApart(_)
+            | QuarantineCause::ClockFellBehind(_)
+            | QuarantineCause::ClockSetBack
     );
     (!is_clock).then_some(left)
 }

@@ -16,7 +16,16 @@ pub(crate) struct ServerClock {
     high: i64,
     pub(crate) at: Instant,
     /// When the command of the last reading was sent.
-    asked: Instant,
+    pub(super) asked: Instant,
+}
+
+/// How far a server's clock has moved against ours, beyond the drift.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClockJump {
+    /// It has jumped back, or our clock has jumped forward, by at most this much.
+    Back(Duration),
+    /// It has jumped forward by at least this much.
+    Forward(Duration),
 }
 
 impl ServerClock {
@@ -31,9 +40,8 @@ impl ServerClock {
         }
     }
 
-    /// Adds a new sample. If the clock has jumped forward by more than the drift allows, returns by how much. A jump back only
-    /// makes leases longer, so it is just noted.
-    pub(crate) fn follow(&mut self, sample: ClockSample, drift: Drift) -> Option<Duration> {
+    /// Adds a new sample. Returns the jump if the clock has moved by more than the drift allows.
+    pub(crate) fn follow(&mut self, sample: ClockSample, drift: Drift) -> Option<ClockJump> {
         let new = Self::new(sample, drift);
         // counted from the origin, so that the fractions of a µs add up if samples come often
         let drift_at = |at: Instant| micros(drift.rate_over(at.duration_since(Instant::ORIGIN)));
@@ -42,9 +50,14 @@ impl ServerClock {
         let high = self.high.saturating_add(slack);
         let ahead = u64::try_from(new.low.saturating_sub(high)).unwrap_or(0);
         let ahead = Duration::from_micros(ahead);
-        if ahead > drift.margin || new.high < low {
+        if ahead > drift.margin {
             *self = new;
-            return (!ahead.is_zero()).then_some(ahead);
+            return Some(ClockJump::Forward(ahead));
+        }
+        if new.high < low {
+            *self = new;
+            let behind = Duration::from_micros(high.abs_diff(new.low));
+            return Some(ClockJump::Back(behind));
         }
         if !ahead.is_zero() {
             // keep the old bounds after a step within the margin, so that many small steps add up to a jump
@@ -113,6 +126,8 @@ fn micros(span: Duration) -> i64 {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
 
     const EPOCH: u64 = 1_700_000_000_000_000;
@@ -164,16 +179,12 @@ mod tests {
     }
 
     #[test]
-    fn only_steps_forward_are_told() {
+    fn a_jump_is_reported_with_its_direction() {
         let mut clock = first(sample(0, 100, 50, 0));
         let forward = clock.follow(sample(1_000, 1_100, 1_050, 50_000), Drift::DEFAULT);
-        let told = forward.unwrap();
-        assert!(
-            told > Duration::from_millis(47) && told < Duration::from_millis(50),
-            "{told:?}"
-        );
+        assert_matches!(forward, Some(ClockJump::Forward(by)) if (47..50).contains(&by.as_millis()));
         let back = clock.follow(sample(2_000, 2_100, 2_050, -50_000), Drift::DEFAULT);
-        assert_eq!(back, None);
+        assert_matches!(back, Some(ClockJump::Back(by)) if by.as_millis() == 100);
         let within = clock.follow(sample(3_000, 3_100, 3_050, -48_200), Drift::DEFAULT);
         assert_eq!(within, None, "less than the margin");
         let creeping = clock.follow(sample(4_000, 4_100, 4_050, -46_400), Drift::DEFAULT);
@@ -187,7 +198,8 @@ mod tests {
             for (ahead, told) in [(allowed, None), (allowed + 1, Some(2_001))] {
                 let mut clock = first(sample(0, 0, 0, 0));
                 let step = clock.follow(sample(later, later, later, ahead), Drift::DEFAULT);
-                assert_eq!(step, told.map(Duration::from_micros), "{ahead}");
+                let told = told.map(Duration::from_micros).map(ClockJump::Forward);
+                assert_eq!(step, told, "{ahead}");
             }
         }
     }

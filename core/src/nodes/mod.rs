@@ -10,7 +10,7 @@ mod trust;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use clock::ServerClock;
+use clock::{ClockJump, ServerClock};
 use id::{MAX_NODES, NodeId, NodeSet};
 use problem::Problem;
 use quarantine::{QuarantineTerm, RestartCheck};
@@ -117,6 +117,8 @@ pub(crate) struct NodeEntry {
     read_clock_at: Instant,
     /// In this incarnation, the clock differed too much from those of the other nodes.
     is_skewed: bool,
+    /// The latest end of a quarantine for a young server, or of a forced quarantine that has expired.
+    quarantined_until: Instant,
     /// A quarantine that goes on even if the node passes the restart check. Either the node's clock is wrong, or another server
     /// was at its address before.
     forced_quarantine: Option<QuarantineTerm>,
@@ -128,8 +130,9 @@ pub(crate) struct NodeEntry {
 impl NodeEntry {
     /// Forgets the forced quarantine and its suspect clock, if that quarantine has ended.
     fn expire_forced_quarantine(&mut self, now: Instant) {
-        if self.forced_quarantine.is_some_and(|it| it.until <= now) {
-            (self.forced_quarantine, self.suspect_clock) = (None, None);
+        if let Some(ended) = self.forced_quarantine.take_if(|it| it.until <= now) {
+            self.quarantined_until = self.quarantined_until.max(ended.until);
+            self.suspect_clock = None;
         }
     }
 
@@ -497,8 +500,15 @@ impl Nodes {
             entry.clock = Some(ServerClock::new(sample, config.drift));
             return false;
         };
-        let jump = clock.follow(sample, config.drift);
-        jump.is_some_and(|by| self.on_clock_jump(now, config, node, by))
+        // We count quarantines by our own clock. If that has jumped forward since the last reading, one may have ended early.
+        let forced_until = entry.forced_quarantine.map(|it| it.until);
+        let end = forced_until.max(Some(entry.quarantined_until));
+        let unproven_end = end.filter(|it| *it > clock.asked);
+        match (clock.follow(sample, config.drift), unproven_end) {
+            (Some(ClockJump::Forward(by)), _) => self.on_clock_jump(now, config, node, by),
+            (Some(ClockJump::Back(by)), Some(end)) => self.prolong(now, config, node, end, by),
+            (Some(ClockJump::Back(_)) | None, _) => false,
+        }
     }
 
     pub(crate) fn clock(&self, node: NodeId) -> Option<&ServerClock> {

@@ -32,6 +32,9 @@ pub enum RestartCheck {
 pub enum QuarantineCause {
     /// Its clock differs by this much from those of the other nodes. Keys may have expired early, or may soon do so.
     ClockApart(Duration),
+    /// During a quarantine, its clock has fallen behind that of this client by this much. The client's clock may have jumped
+    /// forward, which would have ended that quarantine early.
+    ClockFellBehind(Duration),
     /// Its clock has jumped forward by this much, so keys have expired early.
     ClockJumped(Duration),
     /// Its clock was set back to before the start of the server, so its uptime is not known. Each new client starts this
@@ -50,9 +53,11 @@ impl QuarantineCause {
     /// The same cause, this much later.
     const fn after(self, span: Duration) -> Self {
         match self {
-            Self::ClockApart(_) | Self::ClockJumped(_) | Self::ClockSetBack | Self::NotArmed => {
-                self
-            }
+            Self::ClockApart(_)
+            | Self::ClockFellBehind(_)
+            | Self::ClockJumped(_)
+            | Self::ClockSetBack
+            | Self::NotArmed => self,
             Self::Replaced(ago) => Self::Replaced(ago.saturating_add(span)),
             Self::Restarted(ago) => Self::Restarted(ago.saturating_add(span)),
         }
@@ -102,6 +107,10 @@ impl fmt::Display for QuarantineCause {
             Self::ClockApart(by) => write!(
                 f,
                 "its clock differs by {by:.1?} from that of another node, and either may be wrong; until they agree, each new client waits again"
+            ),
+            Self::ClockFellBehind(by) => write!(
+                f,
+                "during its quarantine, its clock jumped back or this client's clock jumped forward, by {by:.1?}"
             ),
             Self::ClockJumped(by) => write!(
                 f,

@@ -247,6 +247,9 @@ impl Nodes {
                         QuarantineCause::Restarted(uptime)
                     };
                     self.quarantine(node, QuarantineTerm::new(now, cause, left));
+                    if let Some(entry) = self.entries.get_mut(node.index()) {
+                        entry.quarantined_until = entry.quarantined_until.max(now + left);
+                    }
                 }
             }
             (RestartCheck::Strict, _, Some(_)) => self.ask_to_arm(node, false, commands),
@@ -273,6 +276,25 @@ impl Nodes {
             self.quarantine_by_clock(node, term);
         }
         is_checked
+    }
+
+    /// Adds the span `by` to the `end` of a node's quarantine, because the node's clock has fallen that far behind ours. Returns
+    /// false if the new end is in the past too.
+    pub(super) fn prolong(
+        &mut self,
+        now: Instant,
+        config: &Config,
+        node: NodeId,
+        end: Instant,
+        by: Duration,
+    ) -> bool {
+        let mut term = longest_term(now, config, QuarantineCause::ClockFellBehind(by));
+        term.until = term.until.min(end + by);
+        let goes_on = now < term.until;
+        if goes_on {
+            self.quarantine_by_clock(node, term);
+        }
+        goes_on
     }
 
     /// Sends `arm.lua`. If the node is armed, the script only reports that. Otherwise it starts the node's quarantine, or arms

@@ -3,7 +3,7 @@
 use core::assert_matches;
 use core::time::Duration;
 
-use quorlock_core::commands::{NodeState, Operation, RunId, ServerInfo};
+use quorlock_core::commands::{ClockSample, NodeState, Operation, RunId, ServerInfo};
 use quorlock_core::event::AcquireFailure;
 use quorlock_core::{AcquireRequest, Event, Problem, QuarantineCause, RestartCheck, Ttl, Wait};
 
@@ -461,6 +461,90 @@ fn a_clock_that_jumps_forward_costs_the_vote_for_the_longest_lease() {
     }
 }
 
+/// Our clock steps forward by `step` ms, and the clock of the first server does not. That clock was an hour ahead before.
+fn step_our_clock(world: &mut World, step: u64) -> ClockSample {
+    world.now += millis(step);
+    world.set.handle_timeout(world.now);
+    while world.poll_event().is_some() {}
+    clock(world, HOUR_US - step * 1_000)
+}
+
+/// The server has just restarted, so another client may hold a lock that the server has forgotten.
+#[test]
+fn a_step_of_our_clock_does_not_end_a_quarantine() {
+    for is_reading_under_way in [false, true] {
+        let mut world = guarded(1, RestartCheck::Uptime);
+        connect_ahead(&mut world, 0, HOUR_US, 0);
+        let asked = world.now;
+        let sample = step_our_clock(&mut world, 60_000);
+        if is_reading_under_way {
+            // this reading can't show the step
+            let across = ClockSample { asked, ..sample };
+            world.set.handle_clock(world.now, node(0), across);
+        }
+        world.acquire(Wait::Try);
+        let command = world.command(Operation::Acquire);
+        world.set.handle_clock(world.now, node(0), sample);
+        world.answer(0, &command, Said::Done);
+        let news = quarantine(&world, 0);
+        assert_matches!(news.cause, QuarantineCause::ClockFellBehind(_));
+        assert_eq!(news.left, millis(30_302));
+        assert_eq!(failure(world.event()).reason, AcquireFailure::Unreachable);
+        run_to(&mut world, 90_303);
+        assert_eq!(world.set.problem(node(0)), None);
+    }
+}
+
+/// The client can't tell this from a small step back of the server's clock, which is common after the start of a machine.
+#[test]
+fn a_small_step_of_our_clock_makes_a_quarantine_only_that_much_longer() {
+    let mut world = guarded(1, RestartCheck::Uptime);
+    connect_ahead(&mut world, 0, HOUR_US, 20);
+    let before = quarantine(&world, 0).left;
+    let sample = step_our_clock(&mut world, 500);
+    world.set.handle_clock(world.now, node(0), sample);
+    // 1 % of the step is for drift
+    assert_eq!(quarantine(&world, 0).left, before + millis(5));
+}
+
+#[test]
+fn a_step_of_our_clock_does_not_end_the_quarantine_after_a_jump() {
+    let mut world = guarded(1, RestartCheck::Uptime);
+    connect_ahead(&mut world, 0, 0, 9_999);
+    let jumped = clock(&world, HOUR_US);
+    world.set.handle_clock(world.now, node(0), jumped);
+    world.down(0);
+    let clock = Some(step_our_clock(&mut world, 60_000));
+    world.ready_with(0, ServerInfo { clock, ..up(9_999) });
+    assert_eq!(quarantine(&world, 0).left, millis(30_302));
+}
+
+/// The first clock is slow, so the second node seems wrong until the third one connects. A young server must wait anyway.
+#[test]
+fn a_step_does_not_bring_back_a_quarantine_that_other_clocks_have_ended() {
+    for (uptime, votes) in [(9_999, true), (30, false)] {
+        let mut world = guarded(3, RestartCheck::Uptime);
+        connect_ahead(&mut world, 1, 0, 9_999);
+        connect_ahead(&mut world, 0, HOUR_US, uptime);
+        connect_ahead(&mut world, 2, HOUR_US, 9_999);
+        let sample = step_our_clock(&mut world, 2_000);
+        world.set.handle_clock(world.now, node(0), sample);
+        assert_eq!(world.set.problem(node(0)).is_none(), votes, "{uptime}");
+    }
+}
+
+#[test]
+fn a_step_does_not_bring_back_a_quarantine_that_a_reading_has_seen_end() {
+    let mut world = guarded(1, RestartCheck::Uptime);
+    connect_ahead(&mut world, 0, HOUR_US, 0);
+    run_to(&mut world, 32_000);
+    let in_step = clock(&world, HOUR_US);
+    world.set.handle_clock(world.now, node(0), in_step);
+    let sample = step_our_clock(&mut world, 60_000);
+    world.set.handle_clock(world.now, node(0), sample);
+    assert_eq!(world.set.problem(node(0)), None);
+}
+
 /// The state of a server with this uptime, whose clock is ahead by `seconds`.
 fn ahead(world: &World, seconds: u64) -> ServerInfo {
     ServerInfo {
@@ -892,16 +976,17 @@ fn clocks_that_change_do_not_clear_a_clock_that_was_ahead() {
                 .handle_clock(world.now, node(0), clock(world, HOUR_US));
         },
     ];
-    for change in changes {
+    let causes = changes.map(|change| {
         let mut world = guarded(3, RestartCheck::Uptime);
         connect_ahead(&mut world, 0, 0, 9_999);
         connect_ahead(&mut world, 1, HOUR_US, 9_999);
         run_to(&mut world, 1_000);
         change(&mut world);
         connect_ahead(&mut world, 2, 0, 9_999);
-        let cause = quarantine(&world, 1).cause;
-        assert_matches!(cause, QuarantineCause::ClockApart(_));
-    }
+        quarantine(&world, 1).cause
+    });
+    assert_matches!(causes[0], QuarantineCause::ClockFellBehind(_));
+    assert_matches!(causes[1], QuarantineCause::ClockApart(_));
 }
 
 /// The allowance between two readings is less than a microsecond.

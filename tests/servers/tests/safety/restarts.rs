@@ -4,19 +4,23 @@ use core::assert_matches;
 use core::time::Duration;
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Instant;
 
 use quorlock_core::server::script;
-use quorlock_driver::{AcquireError, Client, Guard, Problem, QuarantineCause, RestartCheck, Ttl};
+use quorlock_driver::{
+    AcquireError, Builder, Client, Guard, Problem, QuarantineCause, RestartCheck, Ttl,
+};
 use quorlock_resp::Value;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::ARMED_KEY;
 use quorlock_tests::proxy::{Direction, Link, Proxy};
 use quorlock_tests::servers::{Options, Server};
 use quorlock_tests::{on_each_make, turn};
+use quorlock_tokio::TokioRuntime;
 
 use crate::{
-    KEY, MAX_TTL, OLD, PATIENCE, builder, built, client_of, clock, trusted_server,
+    KEY, MAX_TTL, OLD, PATIENCE, TIMING, builder, built, client_of, clock, trusted_server,
     trusted_server_with_clock, votes,
 };
 
@@ -162,6 +166,41 @@ fn a_clock_that_jumps_forward(plain: &Options) {
         let least = by.saturating_sub(Duration::from_millis(200));
         assert!((least..=by).contains(&seen), "{seen:?}");
     }
+}
+
+/// A client counts a quarantine by its own clock. The second client has that of tokio, which a test can set forward.
+#[test]
+fn the_clock_of_a_client_jumps_over_a_quarantine() {
+    let _turn = turn::take();
+    let nodes = [(); 3].map(|()| trusted_server(&Options::new(), RestartCheck::Uptime));
+    let first = client_of(&nodes, &[0, 1], RestartCheck::Uptime);
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let outcome = runtime.enable_all().build().unwrap().block_on(async {
+        let lock = first.lock(KEY).ttl(MAX_TTL.as_duration());
+        let held = lock
+            .auto_extend(false)
+            .acquire_within(PATIENCE)
+            .await
+            .unwrap();
+        nodes[1].restart_empty();
+        let builder = Builder::new(|| Ok(Arc::new(TokioRuntime::current()?)));
+        let builder = builder.timing(TIMING).max_ttl(MAX_TTL);
+        let second = built(builder.nodes(nodes.iter().map(Server::url)).unwrap());
+        let is_young = || matches!(second.nodes()[1].problem, Some(Problem::Quarantined(_)));
+        let deadline = Instant::now() + PATIENCE;
+        while !is_young() {
+            assert!(Instant::now() < deadline, "{:?}", second.nodes());
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        tokio::time::pause();
+        tokio::time::advance(OLD * 2).await;
+        tokio::time::resume();
+        challenge(&held, &second, &nodes[1]).await
+    });
+    assert_matches!(
+        outcome,
+        Outcome::Refused(QuarantineCause::ClockFellBehind(_))
+    );
 }
 
 /// The link to the replica stalls, the primary grants the lock and dies, and the replica replaces it. A second client asks the
