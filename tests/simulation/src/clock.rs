@@ -26,12 +26,22 @@ impl Clock {
 
     /// The time that a client reads.
     pub(super) fn read(self, now: u64) -> Instant {
-        Instant::since_origin(Duration::from_nanos(self.count(now)))
+        let step = self.step.filter(|(at, _)| nanos(*at) <= now);
+        let stepped = step.map_or(Duration::ZERO, |(_, by)| by);
+        Instant::since_origin(Duration::from_nanos(self.count(now)) + stepped)
     }
 
     /// The first true time at which a client reads at least `shown`; `u64::MAX` if no run lasts so long.
     pub(super) fn when(self, shown: Instant) -> u64 {
-        let shown = shown.as_nanos();
+        let steady = self.when_counted(shown.as_nanos());
+        self.step.map_or(steady, |(at, by)| {
+            let stepped = self.when_counted(shown.as_nanos().saturating_sub(nanos(by)));
+            steady.min(stepped.max(nanos(at)))
+        })
+    }
+
+    /// The first true time at which the clock has counted `shown` nanoseconds.
+    fn when_counted(self, shown: u64) -> u64 {
         if shown > LONGEST {
             return u64::MAX;
         }
@@ -57,7 +67,7 @@ impl Clock {
             .as_micros()
             .saturating_add_signed(-(self.ahead_us + jumped_us));
         let counted = micros.saturating_sub(EPOCH_US).saturating_mul(1_000);
-        self.when(Instant::since_origin(Duration::from_nanos(counted)))
+        self.when_counted(counted)
     }
 }
 
@@ -77,10 +87,16 @@ mod tests {
 
     #[test]
     fn when_is_the_first_time_at_which_it_is_shown() {
-        for rate_ppm in [-200_000, -4_999, -1, 0, 1, 4_999, 200_000] {
+        let rates = [-200_000, -4_999, -1, 0, 1, 4_999, 200_000];
+        let steps = [None, Some((Duration::from_secs(1), Duration::from_secs(5)))];
+        for (rate_ppm, step) in rates
+            .into_iter()
+            .flat_map(|rate| steps.map(|it| (rate, it)))
+        {
             let clock = Clock {
                 rate_ppm,
                 ahead_us: 0,
+                step,
             };
             for shown in [0, 1, 999, 1_000_000, 1_234_567_891, 19_999_999_999] {
                 let shown = Instant::since_origin(Duration::from_nanos(shown));
@@ -99,7 +115,11 @@ mod tests {
     fn a_node_reads_a_time_exactly_when_it_is_due() {
         for (rate_ppm, ahead_us, jumped_us) in [(0, 0, 0), (4_000, -40_000, 0), (-4_000, 40_000, 7)]
         {
-            let clock = Clock { rate_ppm, ahead_us };
+            let clock = Clock {
+                rate_ppm,
+                ahead_us,
+                step: None,
+            };
             for later_us in [50_001, 1_234_567] {
                 let shown = ServerTime::from_micros(EPOCH_US + later_us);
                 let now = clock.when_server(shown, jumped_us);
@@ -114,7 +134,7 @@ mod tests {
     fn a_clock_never_goes_back_by_itself() {
         let clock = Clock {
             rate_ppm: -199_999,
-            ahead_us: 0,
+            ..Clock::default()
         };
         let mut last = Instant::ORIGIN;
         for now in (0..20_000_000).step_by(333) {

@@ -97,8 +97,9 @@ impl World<'_> {
     pub(super) fn check_answered(&self, client: usize) -> Checked {
         let participant = &self.clients[client];
         let now = participant.clock.read(self.now);
-        // the process is paused, or has only just resumed
-        if participant.paused_until >= self.now {
+        // the process is paused, has only just resumed, or has not yet seen the step of its clock
+        let steps_now = |(at, _)| nanos(at) == self.now;
+        if participant.paused_until >= self.now || participant.clock.step.is_some_and(steps_now) {
             return Ok(());
         }
         if !participant.closed && participant.closes_by.is_some_and(|by| by < now) {

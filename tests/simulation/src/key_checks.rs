@@ -316,7 +316,7 @@ mod renewal_tests {
         for (rate_ppm, last) in [(0, 121_000_000), (250_000, 100_800_000)] {
             let clock = Clock {
                 rate_ppm,
-                ahead_us: 0,
+                ..Clock::default()
             };
             let renewal = Renewal {
                 at: 20_000_000,

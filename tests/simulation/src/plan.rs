@@ -364,6 +364,8 @@ pub struct Clock {
     pub rate_ppm: i64,
     /// It is ahead by this many microseconds from the start. This is for nodes only: no other process sees a client's clock.
     pub ahead_us: i64,
+    /// At this true time, it steps forward by this span. This is for clients only: nodes have [`FaultKind::ClockJump`].
+    pub step: Option<(Duration, Duration)>,
 }
 
 /// The delays of messages. Messages of one connection keep their order.

@@ -284,6 +284,7 @@ impl Profile {
         Clock {
             rate_ppm: random.i64(-rate..=rate),
             ahead_us: random.i64(-ahead..=ahead),
+            step: None,
         }
     }
 }

@@ -548,7 +548,7 @@ fn rates(node_ppm: i64, client_ppm: i64, second: u64) -> Plan {
     let mut plan = world(2, 1, 3_000);
     let rate = |rate_ppm| Clock {
         rate_ppm,
-        ahead_us: 0,
+        ..Clock::default()
     };
     plan.node_clocks = vec![rate(node_ppm)];
     plan.client_clocks = vec![rate(client_ppm), Clock::default()];

@@ -3,6 +3,7 @@
 use core::ops::Range;
 use core::time::Duration;
 
+use fastrand::Rng;
 use quorlock_simulation::plan::{Fate, Fault, FaultKind, Network, Plan};
 use quorlock_simulation::sweep::seeds;
 use quorlock_simulation::{Invariant, Profile, Required, Tally, record, run};
@@ -168,6 +169,28 @@ fn i18_clocks_may_drift_as_far_as_is_allowed() {
         plan
     };
     let sum = sweep(seeds(300_000, SEEDS / 4), plan);
+    assert_seen(&[("acquired", sum.acquired), ("lost", sum.lost)], 1);
+}
+
+/// Each client's clock steps forward once. Most steps come soon after a restart, while the node is in quarantine.
+#[test]
+fn i15_clocks_of_clients_may_step_forward() {
+    /// Just before the faults end. A later step would cut short the last requests, which must succeed.
+    const LATEST: Duration = Duration::from_millis(7_900);
+    let plan = |seed: u64| {
+        let mut random = Rng::with_seed(seed);
+        let profile = random.choice([Profile::Safe, Profile::Strict]).unwrap();
+        let mut plan = profile.plan(seed);
+        let is_restart = |it: &&Fault| matches!(it.kind, FaultKind::Restart { .. });
+        let restarts: Vec<_> = plan.faults.iter().filter(is_restart).collect();
+        for clock in &mut plan.client_clocks {
+            let restart = random.choice(&restarts).map_or(Duration::ZERO, |it| it.at);
+            let mut span = |most| Duration::from_millis(random.u64(..most));
+            clock.step = Some((LATEST.min(restart + span(1_500)), span(5_000)));
+        }
+        plan
+    };
+    let sum = sweep(seeds(900_000, 4 * SEEDS), plan);
     assert_seen(&[("acquired", sum.acquired), ("lost", sum.lost)], 1);
 }
 
