@@ -178,7 +178,8 @@ fn i15_clocks_of_clients_may_step_forward() {
     /// Just before the faults end. A later step would cut short the last requests, which must succeed.
     const LATEST: Duration = Duration::from_millis(7_900);
     let plan = |seed: u64| {
-        let mut random = Rng::with_seed(seed);
+        // with the plan's own seed, the same number would choose the profile and the count of nodes
+        let mut random = Rng::with_seed(seed.rotate_left(40));
         let profile = random.choice([Profile::Safe, Profile::Strict]).unwrap();
         let mut plan = profile.plan(seed);
         let is_restart = |it: &&Fault| matches!(it.kind, FaultKind::Restart { .. });
