@@ -519,7 +519,7 @@ fn a_step_of_our_clock_does_not_end_the_quarantine_after_a_jump() {
     assert_eq!(quarantine(&world, 0).left, millis(30_302));
 }
 
-/// The first clock is slow, so the second node seems wrong until the third one connects. A young server must wait anyway.
+/// The clock of node 1 is slow, so node 0 seems wrong until node 2 connects. A young server must wait anyway.
 #[test]
 fn a_step_does_not_bring_back_a_quarantine_that_other_clocks_have_ended() {
     for (uptime, votes) in [(9_999, true), (30, false)] {
