@@ -8,6 +8,8 @@ use std::time::Instant;
 
 use quorlock_core::FencingToken;
 
+use crate::safety::assert_safe;
+
 /// One tenure: `holder` may believe that it holds `key` from `from` until just before `until`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hold {
@@ -163,17 +165,24 @@ impl History {
     /// Panics if there are overlaps. The message has their number and the first one.
     pub fn assert_exclusive(&self) {
         let overlaps = self.overlaps();
-        if let Some(Overlap { first, second }) = overlaps.first() {
+        let violation = overlaps.first().map(|Overlap { first, second }| {
             let shared = first.until.min(second.until) - second.from;
-            panic!(
+            format!(
                 "{} overlapping holds of {}; the first: {} and {} both held {:?} for {shared:?}",
                 overlaps.len(),
                 self.len(),
                 first.holder,
                 second.holder,
                 first.key,
-            );
-        }
+            )
+        });
+        assert_safe(violation.is_none(), violation.unwrap_or_default());
+    }
+
+    /// Panics if a token is not larger than all earlier ones of its key.
+    pub fn assert_rising_tokens(&self) {
+        let disorders = self.disorders();
+        assert_safe(disorders.is_empty(), format_args!("{disorders:?}"));
     }
 
     /// All tenures by key, and then by their start.

@@ -9,6 +9,7 @@
 //! | [`ports`] | free ports that no other test uses |
 //! | [`proxy`] | a TCP proxy that delays, holds, drops or cuts connections |
 //! | [`repository`] | where the repository and its build products are, and the names of all tests |
+//! | [`safety`] | checks that a second try of a test can't undo |
 //! | [`servers`] | Redis and Valkey processes on free ports |
 //! | [`skew`] | controls the wall clock of a server |
 //! | [`stats`] | medians |
@@ -32,6 +33,7 @@ pub mod history;
 pub mod ports;
 pub mod proxy;
 pub mod repository;
+pub mod safety;
 pub mod servers;
 pub mod skew;
 pub mod stats;

@@ -261,7 +261,7 @@ fn move_under_load(plain: &Options, move_slot: fn(&Cluster, u16, [usize; 2])) {
     println!("{} holds, and {moves} moves of the slot", history.len());
     assert!(history.len() > CLIENTS, "{} tenures", history.len());
     history.assert_exclusive();
-    assert_eq!(history.disorders(), []);
+    history.assert_rising_tokens();
 }
 
 /// Acquires and releases the lock once. Any error fails the test.

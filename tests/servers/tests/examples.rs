@@ -24,6 +24,7 @@ use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::ports;
 use quorlock_tests::proxy::{Link, Proxy};
 use quorlock_tests::repository::{build_if_old, example, outside_of_cargo, target};
+use quorlock_tests::safety::assert_safe;
 use quorlock_tests::servers::{Options, Server};
 use quorlock_tests::turn;
 use rustix::process::{Pid, Signal, kill_process};
@@ -235,7 +236,8 @@ fn loses_no_increment(program: &Path) {
     for client in clients {
         assert!(client.wait_with_output().unwrap().status.success());
     }
-    assert_eq!(fs::read_to_string(&file).unwrap(), "200\n");
+    let number = fs::read_to_string(&file).unwrap();
+    assert_safe(number == "200\n", number);
 }
 
 /// The duration in the program's output after `words`.
@@ -524,8 +526,8 @@ fn two_replicas_lose_no_request_and_leave_no_key() {
         }
     });
     for account in 0..10 {
-        let number = fs::read_to_string(directory.path().join(account.to_string()));
-        assert_eq!(number.unwrap(), "100");
+        let number = fs::read_to_string(directory.path().join(account.to_string())).unwrap();
+        assert_safe(number == "100", number);
     }
     for name in ["quorlock_acquired_total", "quorlock_released_total"] {
         let counted = ports.map(|port| counter(port, name));

@@ -24,6 +24,7 @@ use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::proxy::{Link, Proxy};
+use quorlock_tests::safety::assert_safe;
 use quorlock_tests::servers::{Fleet, Server, calls};
 use quorlock_tests::{ports, turn};
 use quorlock_tokio::{Builder, TokioRuntime};
@@ -78,6 +79,13 @@ impl Room {
         self.most.fetch_max(inside, Ordering::SeqCst);
         stay();
         self.inside.fetch_sub(1, Ordering::SeqCst);
+    }
+
+    /// Checks that the room was full at some time, and never more than that.
+    fn assert_most(self, places: usize) {
+        let most = self.most.into_inner();
+        assert_safe(most <= places, format_args!("{most} in {places} places"));
+        assert_eq!(most, places);
     }
 }
 
@@ -475,10 +483,11 @@ fn one_host_leads_at_a_time_and_its_token_is_the_highest() {
             block_on(led).unwrap();
         }
     });
-    assert_eq!(room.most.into_inner(), 1);
+    room.assert_most(1);
     let tokens = tokens.into_inner().unwrap();
     assert_eq!(tokens.len(), 25);
-    assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
+    let have_risen = tokens.is_sorted_by(|one, next| one < next);
+    assert_safe(have_risen, format_args!("{tokens:?}"));
 }
 
 #[test]
@@ -537,7 +546,7 @@ fn never_more_than_four_of_fifty_hold_a_permit() {
         }
     };
     turn::at_once(&clients, work);
-    assert_eq!(room.most.into_inner(), 4);
+    room.assert_most(4);
     // The permits take turns. So even the last of all callers in one queue gets its permit after four grants for each caller.
     let longest = longest.into_inner();
     println!("the longest wait took {longest} grants");

@@ -113,7 +113,7 @@ fn processes_that_are_killed_leave_no_key_and_never_hold_a_lock_twice() {
         holds.len()
     );
     history.assert_exclusive();
-    assert_eq!(history.disorders(), []);
+    history.assert_rising_tokens();
     assert!(adopted > 0 && cut > 0);
 }
 

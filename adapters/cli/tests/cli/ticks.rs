@@ -11,10 +11,11 @@ use core::time::Duration;
 use std::env;
 use std::fs;
 use std::thread;
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
 use fastrand::Rng;
 use quorlock_tests::proxy::{Link, Proxy};
+use quorlock_tests::safety::assert_safe;
 use quorlock_tests::servers::Fleet;
 use quorlock_tests::turn;
 
@@ -29,13 +30,19 @@ fn setting(name: &str, default: u32) -> u32 {
     env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
-/// Starts a job of 50 ms on each host at each tick, and returns how often it ran at each. `trouble` happens at the tick in the middle.
-fn runs(options: &[&str], trouble: impl FnOnce(&Fleet)) -> Vec<usize> {
+fn interval() -> Duration {
+    Duration::from_millis(setting("QUORLOCK_JOB_MS", 1_500).into())
+}
+
+/// Starts a job of 50 ms on each host at each tick. Returns for each tick how long after it each run began. `trouble` happens at the
+/// tick in the middle.
+fn runs(options: &[&str], trouble: impl FnOnce(&Fleet)) -> Vec<Vec<Duration>> {
     let ticks = setting("QUORLOCK_JOB_TICKS", 6);
-    let interval = Duration::from_millis(setting("QUORLOCK_JOB_MS", 1_500).into());
+    let interval = interval();
     // `--every` allows for clocks that are half of the interval apart
     let apart = (interval / 2).saturating_sub(START);
     let (fleet, marks) = (Fleet::start(3), Marks::new());
+    let start_since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap() + interval;
     let start = Instant::now() + interval;
     let sleep_until = |at: Instant| thread::sleep(at.saturating_duration_since(Instant::now()));
     let host = |seed| {
@@ -51,7 +58,7 @@ fn runs(options: &[&str], trouble: impl FnOnce(&Fleet)) -> Vec<usize> {
                 link.switch_both(Link::Delay(Duration::from_millis(random.u64(1..20))));
             }
             sleep_until(start + interval * tick + apart.mul_f64(random.f64()));
-            let script = format!("echo {tick} >> runs; sleep 0.05");
+            let script = format!("echo {tick} $(date +%s%N) >> runs; sleep 0.05");
             let mut command = run_on(&urls, options);
             command
                 .args(["job", "sh", "-c", &script])
@@ -71,9 +78,13 @@ fn runs(options: &[&str], trouble: impl FnOnce(&Fleet)) -> Vec<usize> {
     });
     let runs = fs::read_to_string(marks.path("runs")).unwrap();
     let at = |tick: u32| {
-        runs.lines()
-            .filter(|line| *line == tick.to_string())
-            .count()
+        let times = runs
+            .lines()
+            .filter_map(|it| it.strip_prefix(&format!("{tick} ")));
+        let times = times.map(|it| Duration::from_nanos(it.parse().unwrap()));
+        times
+            .map(|it| it.saturating_sub(start_since_epoch + interval * tick))
+            .collect()
     };
     (0..ticks).map(at).collect()
 }
@@ -81,23 +92,28 @@ fn runs(options: &[&str], trouble: impl FnOnce(&Fleet)) -> Vec<usize> {
 #[test]
 fn a_job_runs_once_a_tick() {
     let _turn = turn::take();
-    let every = format!("{}ms", setting("QUORLOCK_JOB_MS", 1_500));
-    let once = |name: &str, trouble: fn(&Fleet)| {
+    let every = format!("{}ms", interval().as_millis());
+    let once = |name: &str, keeps_keys: bool, trouble: fn(&Fleet)| {
         let runs = runs(&["--every", &every], trouble);
-        let all: usize = runs.iter().sum();
+        let all: usize = runs.iter().map(Vec::len).sum();
         println!("{name}: {all} runs for {} ticks", runs.len());
-        assert!(runs.iter().all(|count| *count == 1), "{name}: {runs:?}");
+        // A busy machine may start a host after the end of the mark, which lasts for half of the interval. A second run before that
+        // end is always a fault, unless a node has lost its keys: these hosts have no restart check.
+        let is_early = |it: &&Duration| **it < interval().mul_f64(0.45);
+        let ran_twice = runs.iter().any(|it| it.iter().filter(is_early).count() > 1);
+        assert_safe(!(ran_twice && keeps_keys), format_args!("{name}: {runs:?}"));
+        assert!(runs.iter().all(|it| it.len() == 1), "{name}: {runs:?}");
     };
     thread::scope(|scope| {
-        scope.spawn(|| once("all nodes up", |_| {}));
-        scope.spawn(|| once("one of three nodes frozen", |fleet| fleet[1].pause()));
+        scope.spawn(|| once("all nodes up", true, |_| {}));
+        scope.spawn(|| once("one of three nodes frozen", true, |fleet| fleet[1].pause()));
         scope.spawn(|| {
-            once("one of three nodes restarted empty", |fleet| {
+            once("one of three nodes restarted empty", false, |fleet| {
                 fleet[2].restart_empty();
             });
         });
         // the lock alone ends before the next host asks for it
         let many = runs(&[], |_| {});
-        assert!(many.iter().any(|count| *count > 1), "{many:?}");
+        assert!(many.iter().any(|it| it.len() > 1), "{many:?}");
     });
 }

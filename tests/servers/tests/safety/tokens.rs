@@ -5,6 +5,7 @@ use core::time::Duration;
 use quorlock_core::server::{COUNTERS, counter};
 use quorlock_driver::{Client, RestartCheck};
 use quorlock_tests::connection::Connection;
+use quorlock_tests::safety::assert_safe;
 use quorlock_tests::servers::{Fleet, Options, Server};
 use quorlock_tests::{on_each_make, turn};
 
@@ -101,7 +102,7 @@ fn check<const N: usize>(
     let held = take_turns::<N>(plain, views, ahead, pace);
     for pair in held.windows(2) {
         let ((before, _), (after, _)) = (pair[0], pair[1]);
-        assert!(before < after, "{after} follows {before}");
+        assert_safe(before < after, format_args!("{after} follows {before}"));
     }
     let once = held.iter().filter(|(_, rounds)| *rounds == 1).count();
     let tenures = held.len();
