@@ -73,7 +73,7 @@ impl NextOwner {
     }
 
     /// Whether this is a mark whose time is not over.
-    fn is_valid_mark(&self, now: Instant) -> bool {
+    pub(super) fn is_valid_mark(&self, now: Instant) -> bool {
         self.is_mark() && self.until > now
     }
 

@@ -255,6 +255,14 @@ impl PendingRelease {
         replies: (ReleaseReply, AcquireReply),
     ) -> HandoverResult {
         let next = self.next_owner.as_mut();
+        let lacked_mark = matches!(
+            replies,
+            (ReleaseReply::Missing, _) | (_, AcquireReply::HeldByOther(_))
+        );
+        if lacked_mark && next.as_ref().is_some_and(|it| it.is_valid_mark(now)) {
+            // An earlier attempt would have left the mark. So either our key was lost before, or the server has lost its data since.
+            self.in_doubt.remove(node);
+        }
         let result = next.map_or(HandoverResult::Executed, |it| it.on_handover(node, replies));
         match result {
             HandoverResult::Executed => return result,

@@ -568,9 +568,8 @@ fn a_finished_job_leaves_a_mark_in_place_of_its_key() {
     world.answer(1, &mark, Said::ConnectionLost);
     world.ready(1);
     let again = world.command(Operation::HandOver);
-    let marked = Said::HeldByOther(Some(millis(59_000)));
-    let refused = Said::HandedOver(Box::new((Said::HeldByOther(None), marked)));
-    world.answer(1, &again, refused);
+    // the script grants a mark that is already there
+    world.answer(1, &again, both(Said::HeldByOther(None), Said::Done));
     assert_eq!(released(world.event()).verdict, Verdict::Verified);
 }
 
@@ -919,6 +918,36 @@ fn a_node_with_the_key_of_a_waiter_gets_the_mark_again_after_a_lost_answer() {
     world.answer(2, &again, both(held(TTL), held(TTL)));
     world.run_to(400);
     assert_eq!(world.command(Operation::HandOver).to, nodes(&[2]));
+}
+
+/// The answer to the first attempt is lost. If that attempt has run, the node has the mark, unless the mark has ended since.
+#[test]
+fn a_repeated_mark_shows_a_loss_if_the_node_has_no_mark() {
+    for (span, said, verdict) in [
+        (TTL, both(held(TTL), Said::Done), Verdict::Verified),
+        (TTL, both(Said::Done, Said::Done), Verdict::Verified),
+        (
+            TTL,
+            both(Said::Missing, Said::Done),
+            Verdict::ExpiredEarlier,
+        ),
+        (TTL, both(held(TTL), held(TTL)), Verdict::ExpiredEarlier),
+        (100, both(Said::Missing, Said::Done), Verdict::Verified),
+    ] {
+        let mut world = World::new(1);
+        let lock = world.hold();
+        world.set.finish(world.now, lock, millis(span)).unwrap();
+        let mark = world.command(Operation::HandOver);
+        world.down(0);
+        world.answer(0, &mark, Said::ConnectionLost);
+        world.ready(0);
+        let again = world.command(Operation::HandOver);
+        world.now += millis(200);
+        world.answer(0, &again, said.clone());
+        // the client goes on trying to set its mark until then
+        world.set.handle_timeout(at(VALIDITY));
+        assert_eq!(released(world.event()).verdict, verdict, "{span} {said:?}");
+    }
 }
 
 /// Node 2 is down, or refuses each command. Later it gets the marks that the client has kept.

@@ -43,6 +43,20 @@ fn a_job_that_no_server_knows_to_be_done_is_no_success() {
     });
 }
 
+/// The client replaces its silent connection and sends the mark again. So it does not know whether its first attempt has run.
+#[test]
+fn a_pause_of_the_server_does_not_hide_that_a_job_has_lost_its_lock() {
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let running = run_script(&fleet, &marks, &["--every", "1h"], UNTIL_TOLD);
+    marks.wait_for("running");
+    let mut admin = Connection::to(&fleet[0]);
+    admin.call(&["DEL", "key"]);
+    admin.order(&["CLIENT", "PAUSE", "1800", "WRITE"]);
+    fs::remove_file(marks.path("running")).unwrap();
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
+}
+
 /// The mark is written by `EVALSHA`, and read by `EVAL`.
 #[test]
 fn a_job_says_why_it_can_not_read_its_mark() {
