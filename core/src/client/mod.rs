@@ -218,7 +218,7 @@ impl CoreClient {
     }
 
     /// The error of the server, if the node answered its last renewal or release with one. A renewal that has reached too few
-    /// replicas counts as an error.
+    /// replicas counts as an error. The client forgets the error if the node falls silent or its connection breaks.
     #[must_use]
     pub fn last_error(&self, node: NodeId) -> Option<&ServerError> {
         self.locks.cx.nodes.last_error(node)

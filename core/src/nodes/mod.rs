@@ -231,6 +231,10 @@ impl Nodes {
                 (None, true)
             }
         };
+        if !fresh && matches!(problem, Some(Problem::Disconnected(_) | Problem::Silent)) {
+            // the next renewal or release fails for this reason, and not because of an old error
+            entry.last_error = None;
+        }
         entry.problem = problem;
         if !connected {
             if entry.info.take().is_some() {

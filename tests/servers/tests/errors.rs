@@ -24,6 +24,7 @@ use quorlock_tests::deployment::deployed;
 use quorlock_tests::on_each_make;
 use quorlock_tests::proxy::Proxy;
 use quorlock_tests::servers::{Fleet, Options, Protocol, Server};
+use quorlock_tests::turn;
 
 on_each_make!(
     a_missing_database,
@@ -804,4 +805,24 @@ fn released_when_the_replicas_are_back(plain: &Options) {
     let need = |server: &Server| set(server, "min-replicas-to-write", "1");
     let need_none = |server: &Server| set(server, "min-replicas-to-write", "0");
     release_through(plain, need, need_none);
+}
+
+/// The server has refused a renewal. Then it does not answer the release at all.
+#[test]
+fn a_release_is_not_explained_by_the_error_of_an_earlier_renewal() {
+    turn::at_once([Server::pause, Server::kill], |silence| {
+        let server = Server::start(&Options::new());
+        let builder = deployed(quorlock_tokio::builder()).nodes([server.url()]);
+        let client = builder.unwrap().build().unwrap();
+        let guard = smol::block_on(client.lock("key").acquire()).unwrap();
+        Connection::to(&server).order(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+        let error = smol::block_on(guard.extend(guard.ttl())).unwrap_err();
+        assert!(error.to_string().contains("NOREPLICAS"), "{error}");
+        silence(&server);
+        // the client notices the end of a connection before the release
+        thread::sleep(Duration::from_millis(100));
+        let release = smol::block_on(guard.release());
+        assert_matches!(release.verdict, Verdict::Unverified { .. });
+        assert_eq!(release.errors, []);
+    });
 }
