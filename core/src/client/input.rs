@@ -16,14 +16,14 @@ use crate::locks::Locks;
 use crate::nodes::NodeState;
 use crate::nodes::id::{Conn, NodeId};
 use crate::nodes::problem::Problem;
-use crate::nodes::server_info::ClockSample;
+use crate::nodes::server_info::{ClockSample, eviction};
 use crate::time::Instant;
 use crate::token::Fencing;
 use crate::wire::command::{CommandId, Operation};
 use crate::wire::reply::{
     AcquireReply, Answer, CommandError, ExtendReply, ReleaseReply, TimedAnswer, UnexpectedReply,
 };
-use crate::wire::server_error::ServerError;
+use crate::wire::server_error::{ServerError, printable};
 
 impl CoreClient {
     /// Handles bytes from a connection, in pieces of any length. Bytes from a connection that was replaced are ignored.
@@ -65,6 +65,10 @@ impl CoreClient {
         } else if let Some(error) = found.unavailable {
             // the name of the node may lead to another server by now, or a later handshake finds this one usable again
             self.cut(node, Problem::Server(error));
+        } else if let Some(problem) = found.solved {
+            // only a new handshake can tell whether the node may vote
+            self.cut(node, problem);
+            self.connect(node);
         } else if found.ready || recovered {
             link.succeed(now, &self.config.timing);
             link.watch(now, &self.config.timing);
@@ -147,12 +151,15 @@ struct Found {
     /// A node neither serves a slot nor names the node that does. Another node may know of a new primary.
     map_may_be_old: bool,
     /// A slot may have another primary, although the node has not said so. Either too few replicas have a grant, and one of them may
-    /// have taken over. Or the user lacks a permission on this node, which a node checks before it redirects.
+    /// have taken over. Or the user lacks a permission on this node, which a node checks before it redirects. Or the node evicts
+    /// keys, so it gets no command that it could redirect.
     may_have_moved: bool,
     /// When `CLUSTER SLOTS` was sent, and its reply, unless that is an error or can't be read.
     slots: Option<(Instant, Option<SlotsReply>)>,
     /// The reply to [`NodeRequest::Membership`].
     own_map: Option<SlotsReply>,
+    /// The former problem of the node, if an operator has turned eviction off.
+    solved: Option<Problem>,
     /// The node is of no use for a while.
     unavailable: Option<ServerError>,
     /// Why later replies on this connection may belong to other commands.
@@ -220,10 +227,29 @@ impl Reader<'_> {
             Received::Reply(NodeRequest::Membership, value, _) => {
                 self.found.own_map = self.endpoint.and_then(|it| slots_reply::read(value, it));
             }
+            Received::Reply(NodeRequest::Policy, value, _) => self.read_policy(value),
             Received::Reply(NodeRequest::Slots, value, sent) => {
                 let read = |asked| slots_reply::read(value, asked);
                 self.found.slots = self.endpoint.map(|asked| (sent, read(asked)));
             }
+        }
+    }
+
+    /// Reads the reply to `INFO memory`. A server that has begun to evict keys gets no vote on new locks. Its connection stays, so
+    /// that holders can renew their leases.
+    fn read_policy(&mut self, value: Value<'_>) {
+        let Some(info) = value.as_bytes().filter(|_| !self.locks.is_closed()) else {
+            return;
+        };
+        let (node, nodes) = (self.node, &mut self.locks.cx.nodes);
+        if let Some(policy) = eviction(info) {
+            self.found.may_have_moved = true;
+            if !nodes.evicts(node) {
+                nodes.exclude(node, Problem::Evicts(printable(policy)), Instant::NEVER);
+                self.locks.on_node_change(node, None);
+            }
+        } else if nodes.evicts(node) {
+            self.found.solved = self.locks.problem(node);
         }
     }
 

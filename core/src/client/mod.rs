@@ -773,6 +773,7 @@ impl CoreClient {
             self.cut(node, problem);
             return self.connect(node);
         }
+        link.ask_for_policy(now, self.locks.cx.nodes.evicts(node), &timing);
         let nudge_at = link.nudge(now);
         let clock_read = self.locks.cx.nodes.clock(node).map(|it| it.at);
         match link.duty(now, clock_read, &timing) {
@@ -847,7 +848,8 @@ impl CoreClient {
                 NodeRequest::Asking
                 | NodeRequest::Unchecked
                 | NodeRequest::Login
-                | NodeRequest::Membership => {}
+                | NodeRequest::Membership
+                | NodeRequest::Policy => {}
                 NodeRequest::Lock(command) => {
                     self.fail_command(node, command, CommandError::ConnectionLost);
                 }

@@ -16,9 +16,10 @@ use crate::nodes::id::Conn;
 use crate::time::Instant;
 use crate::token::Fencing;
 use crate::util::random::Random;
-use crate::wire::command::{CommandId, Operation, TIME};
+use crate::wire::command::{CommandId, INFO_MEMORY, Operation, TIME};
 use crate::wire::key_names::PADDING;
 use crate::wire::reply::Answer;
+use crate::wire::server_error::ErrorKind;
 
 /// After the server has answered a probe, the silent connection has this long to answer too, or the client replaces it. That is
 /// enough for a server that was frozen and has just resumed. A server that has paused only its writes answers the probe too, so
@@ -39,6 +40,9 @@ const ONLY_THIS_IS_SILENT: &str = "no answer, while the server answers on anothe
 /// How long a client and a server may disagree about a password that is being changed.
 const PASSWORD_CHANGE: Duration = Duration::from_secs(30);
 
+/// The client reads the eviction policy of a server once in this many [`ping_after`](Timing::ping_after).
+const HEARTBEATS_PER_POLICY: u32 = 4;
+
 /// What a command on a connection is for. The session returns this tag with the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NodeRequest {
@@ -54,6 +58,8 @@ pub(crate) enum NodeRequest {
     Slots,
     /// `CLUSTER SLOTS`, only to learn whether the node still belongs to the cluster.
     Membership,
+    /// `INFO memory`, which has the eviction policy.
+    Policy,
     /// `ASKING`. If a node refuses it, the next command only gets a redirect.
     Asking,
     /// A command whose answer does not matter.
@@ -100,6 +106,8 @@ pub(crate) struct Link {
     nudged: Instant,
     /// When the client last sent `TIME` on its own.
     asked_for_time: Instant,
+    /// When the client last asked for the eviction policy.
+    asked_for_policy: Instant,
 }
 
 /// Commands that get their answers from the reply to another command.
@@ -159,6 +167,7 @@ impl Link {
             probe_answered_at: None,
             nudged: Instant::ORIGIN,
             asked_for_time: Instant::ORIGIN,
+            asked_for_policy: Instant::ORIGIN,
             counted: 0,
             phase: LinkPhase::Waiting,
             check_at: Instant::NEVER,
@@ -196,6 +205,23 @@ impl Link {
         self.asked_for_time = now;
         let request = NodeRequest::Lock(CommandId::CLOCK);
         self.session.send(now, request, TIME);
+    }
+
+    /// Asks for the eviction policy if the last reading is old, because an operator can change it without a restart. Asks more
+    /// often while the server `evicts`, so that it votes again soon after the operator has corrected that.
+    pub(crate) fn ask_for_policy(&mut self, now: Instant, evicts: bool, timing: &Timing) {
+        let heartbeats = if evicts { 1 } else { HEARTBEATS_PER_POLICY };
+        let is_due = self.asked_for_policy + timing.ping_after.saturating_mul(heartbeats) <= now;
+        let refusal = self.session.info().cannot_read_info.as_ref();
+        let is_forbidden = refusal.is_some_and(|it| it.kind() == ErrorKind::Permanent);
+        if is_due
+            && self.phase == LinkPhase::Ready
+            && !is_forbidden
+            && !self.session.config.accept_eviction
+        {
+            self.asked_for_policy = now;
+            self.session.send(now, NodeRequest::Policy, INFO_MEMORY);
+        }
     }
 
     /// Sends `WAIT` or `WAITAOF`, which counts the replicas that have all earlier commands.
@@ -278,7 +304,7 @@ impl Link {
     /// The handshake has succeeded, or the node answers again.
     pub(crate) fn succeed(&mut self, now: Instant, timing: &Timing) {
         if self.phase == LinkPhase::Handshake {
-            self.ready_since = now;
+            (self.ready_since, self.asked_for_policy) = (now, now);
             // If this handshake was slow, the next may be too, and a probe would end it by mistake. Each mistake costs about a
             // second, so allow only one.
             let began = self.connect_ends.saturating_sub(timing.connect_timeout);

@@ -74,7 +74,7 @@ impl Locks {
     }
 
     /// A node has started or stopped voting: tells the caller and every lock.
-    pub(super) fn on_node_change(&mut self, node: NodeId, warning: Option<Warning>) {
+    pub(crate) fn on_node_change(&mut self, node: NodeId, warning: Option<Warning>) {
         self.cx.report_node(node, warning);
         let is_cluster = self.cx.topology.is_cluster();
         for id in self.table.entries.ids() {

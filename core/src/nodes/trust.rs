@@ -413,7 +413,13 @@ impl Nodes {
         self.timers.set(node.index(), term.until);
     }
 
-    fn exclude(&mut self, node: NodeId, problem: Problem, check_again_at: Instant) {
+    /// Whether a node has begun to evict keys since its handshake.
+    pub(crate) fn evicts(&self, node: NodeId) -> bool {
+        matches!(self.trust(node), Some(Trust::Excluded(Problem::Evicts(_))))
+    }
+
+    /// Keeps a node from voting, for a reason other than lost keys.
+    pub(crate) fn exclude(&mut self, node: NodeId, problem: Problem, check_again_at: Instant) {
         self.set_trust(node, Trust::Excluded(problem));
         self.timers.set(node.index(), check_again_at);
     }

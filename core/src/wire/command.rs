@@ -27,6 +27,9 @@ const MANY_RELEASES: usize = 48;
 /// Asks a server for any answer.
 pub(crate) const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
+/// Asks a server whether it evicts keys.
+pub(crate) const INFO_MEMORY: &[u8] = b"*2\r\n$4\r\nINFO\r\n$6\r\nmemory\r\n";
+
 /// Asks a server for its time.
 pub(crate) const TIME: &[u8] = b"*1\r\n$4\r\nTIME\r\n";
 

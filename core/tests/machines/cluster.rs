@@ -1791,6 +1791,22 @@ fn a_missing_permission_makes_the_client_ask_for_the_map() {
     assert!(world.asker().is_some());
 }
 
+/// Such a node gets no command of a lock, so it never says that an operator has moved its slots away.
+#[test]
+fn a_node_that_begins_to_evict_makes_the_client_ask_for_the_map() {
+    for (policy, asks) in [("noeviction", false), ("allkeys-lru", true)] {
+        let mut world = World::halves();
+        world.to(60_000);
+        let memory = format!("+maxmemory_policy:{policy}\r\n");
+        for host in ["a", "b"] {
+            assert!(world.sent(host).ends_with("memory\r\n"));
+            world.receive(host, &memory);
+        }
+        world.to(62_000);
+        assert_eq!(world.asker().is_some(), asks, "{policy}");
+    }
+}
+
 #[test]
 fn a_handover_is_repeated_when_its_slot_comes_back() {
     let mut world = World::halves();

@@ -68,6 +68,67 @@ fn a_server_that_evicts_keys_is_used_only_where_that_is_accepted() {
     }
 }
 
+/// Lets time pass until `end`, and answers `INFO memory` with this policy. Returns the seconds at which the client has asked for it.
+fn serve_policy(wire: &mut Wire, end: u64, policy: &str) -> Vec<u64> {
+    let memory = format!("maxmemory:1\r\nmaxmemory_policy:{policy}\r\n");
+    let mut asked = Vec::new();
+    for second in wire.now.duration_since(at(0)).as_secs() + 1..=end {
+        wire.to(at(second * 1_000));
+        for command in commands(wire.sent().as_bytes()) {
+            if command == ["INFO", "memory"] {
+                asked.push(second);
+                wire.receive(&format!("${}\r\n{memory}\r\n", memory.len()));
+            } else {
+                wire.receive(NO_TIME);
+            }
+        }
+    }
+    asked
+}
+
+#[test]
+fn a_server_loses_its_vote_while_an_operator_has_turned_on_eviction() {
+    let mut wire = Wire::ready(config(1));
+    assert_eq!(serve_policy(&mut wire, 60, "noeviction"), [60]);
+    assert_eq!(wire.client.problem(wire.now, node(0)), None);
+
+    assert_eq!(serve_policy(&mut wire, 140, "volatile-lru"), [120, 135]);
+    let evicts = Problem::Evicts("volatile-lru".into());
+    assert_eq!(wire.client.problem(wire.now, node(0)), Some(evicts));
+    // holders need the connection for their renewals
+    assert_eq!(wire.asked(), None);
+    wire.events();
+    wire.acquire();
+    assert_eq!(wire.sent(), "");
+    assert_matches!(wire.events()[..], [Event::AcquireFailed(_)]);
+
+    assert_eq!(serve_policy(&mut wire, 150, "noeviction"), [150]);
+    assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
+    wire.connect();
+    wire.sent();
+    wire.answer_handshake(&info(RUN));
+    wire.receive(":0\r\n"); // the connection before this one is closed
+    assert_eq!(wire.client.problem(wire.now, node(0)), None);
+}
+
+/// Each refusal would add an entry to the server's log of denied commands.
+#[test]
+fn the_policy_is_not_read_again_if_it_is_forbidden_or_does_not_matter() {
+    let answers = info(RUN);
+    let rest = &answers[answers.find(":0\r\n-").unwrap()..];
+    for (error, accept, is_asked) in [
+        ("-NOPERM not allowed\r\n", false, false),
+        ("-upstream failure\r\n", true, false),
+        ("-upstream failure\r\n", false, true),
+    ] {
+        let mut config = config(1);
+        config.nodes[0].accept_eviction = accept;
+        let mut wire = Wire::ready_with(config, &[error, error, rest].concat());
+        let asked = serve_policy(&mut wire, 100, "noeviction");
+        assert_eq!(!asked.is_empty(), is_asked, "{error} {accept}");
+    }
+}
+
 /// A proxy may fail a single command. The server behind it may evict keys.
 #[test]
 fn a_passing_error_does_not_skip_the_check_for_eviction() {
@@ -388,6 +449,8 @@ fn a_clock_that_jumps_while_the_client_is_idle_costs_the_vote() {
     let mut config: Config = config(1);
     config.restart_check = RestartCheck::Uptime;
     config.max_ttl = Ttl::from_millis(1_000);
+    // so that the client sends nothing but `TIME`
+    config.nodes[0].accept_eviction = true;
     let mut wire = with_clock(config);
     for quarter in 1..=120 {
         wire.to(at(quarter * 15_000));

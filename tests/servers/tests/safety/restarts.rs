@@ -9,9 +9,10 @@ use std::time::Instant;
 
 use quorlock_core::server::script;
 use quorlock_driver::{
-    AcquireError, Builder, Client, Guard, Problem, QuarantineCause, RestartCheck, Ttl,
+    AcquireError, Builder, Client, Guard, Problem, QuarantineCause, RestartCheck, Timing, Ttl,
 };
 use quorlock_resp::Value;
+use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::ARMED_KEY;
 use quorlock_tests::proxy::{Direction, Link, Proxy};
@@ -33,6 +34,7 @@ on_each_make!(
     a_replica_that_lags_is_promoted,
     an_eviction_that_was_accepted_costs_the_lock,
     a_guard_is_compared_with_the_run_of_the_connection,
+    a_server_that_begins_to_evict_grants_no_new_lock,
     a_server_that_evicts_is_refused_unless_accepted,
     a_server_without_info_is_not_guarded_by_uptime,
     a_young_server_is_announced_and_votes_later,
@@ -396,6 +398,32 @@ fn a_server_that_evicts_is_refused_unless_accepted(plain: &Options) {
     // a memory limit alone is no problem
     Connection::to(&server).order(&["CONFIG", "SET", "maxmemory-policy", "noeviction"]);
     smol::block_on(hold_once(&client(false))).unwrap();
+}
+
+/// The holder keeps its lock, and the server votes again when the policy is corrected.
+fn a_server_that_begins_to_evict_grants_no_new_lock(plain: &Options) {
+    let server = trusted_server(
+        &plain.clone().with_line("maxmemory 100mb"),
+        RestartCheck::Uptime,
+    );
+    let timing = Timing {
+        ping_after: Duration::from_millis(100),
+        ..TIMING
+    };
+    let builder = builder(RestartCheck::Uptime).timing(timing);
+    let client = built(builder.nodes([server.url()]).unwrap());
+    let held = smol::block_on(client.lock("held").acquire_within(PATIENCE)).unwrap();
+    let set_policy = |policy, votes: bool| {
+        Connection::to(&server).order(&["CONFIG", "SET", "maxmemory-policy", policy]);
+        wait_until("the client has read the policy", || {
+            client.nodes()[0].problem.is_none() == votes
+        });
+        smol::block_on(held.extend(held.ttl())).unwrap();
+    };
+    set_policy("volatile-ttl", false);
+    assert_eq!(rejected(&client).0, Problem::Evicts("volatile-ttl".into()));
+    set_policy("noeviction", true);
+    smol::block_on(hold_once(&client)).unwrap();
 }
 
 /// A lease that is longer than the quarantine would outlive it. Only `Strict` can compare the longest leases of clients.
