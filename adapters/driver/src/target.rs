@@ -554,7 +554,8 @@ struct SentinelListener {
     address: Address,
     /// The open connection, and the primary that the sentinel has named on it.
     connection: Option<(SentinelConnection, Endpoint)>,
-    /// A connection that has been quiet, until the sentinel answers on a new one. It may still report a failover.
+    /// A connection that has been quiet or has repeated its primary. It stays open until the sentinel answers on a new one, because
+    /// it may still report a failover.
     fallback: Option<(SentinelConnection, Endpoint)>,
     /// Set while the listener waits for an answer. So a frozen sentinel counts as failed even if the listener is dropped first.
     rotation: Rotation,
@@ -597,7 +598,7 @@ impl SentinelListener {
                 Err(error) if error.kind() != io::ErrorKind::TimedOut => {
                     self.asks_at = runtime.now() + PAUSE;
                 }
-                Err(_) if connection.sentinel.reports_changes() => {
+                Ok(_) | Err(_) if connection.sentinel.reports_changes() => {
                     self.fallback = Some((connection, former));
                 }
                 Ok(_) | Err(_) => {}

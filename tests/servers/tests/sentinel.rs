@@ -517,6 +517,34 @@ fn a_holder_leaves_its_primary_even_if_the_sentinel_accepts_no_new_connection() 
     });
 }
 
+/// A sentinel reports a failover twice: when the replica is promoted, and at the end. A client that has connected in between already
+/// knows the primary in the second message.
+#[test]
+fn a_message_about_the_present_primary_does_not_end_the_only_subscription() {
+    let [old, new] = [(); 2].map(|()| Server::start(&Options::new()));
+    let fake = TcpListener::bind("127.0.0.1:0").unwrap();
+    let client = client_of(&format!(
+        "redis+sentinel://{}/orders",
+        fake.local_addr().unwrap()
+    ));
+    let mut stream = name_primary(&fake, &old, 1);
+    smol::block_on(lock_on(&client, &old));
+    for primary in [&old, &new] {
+        let switch = format!("orders 127.0.0.1 1 127.0.0.1 {}", primary.port());
+        let mut message = BytesMut::new();
+        encode::command(
+            &mut message,
+            &[b"message", b"+switch-master", switch.as_bytes()],
+        );
+        stream.write_all(&message).unwrap();
+        // the client must read each message on its own
+        thread::sleep(Duration::from_millis(200));
+    }
+    wait_until("the client has left the old primary", || {
+        client.nodes().iter().all(|node| node.problem.is_some())
+    });
+}
+
 /// An operator who introduces a password gives it to the clients first, and then to the sentinels.
 fn a_sentinel_without_a_password_accepts_a_client_with_one(plain: &Options) {
     let primary = Server::start(plain);
