@@ -3,6 +3,7 @@
 use core::hash::{Hash, Hasher};
 use core::mem;
 use core::pin::Pin;
+use core::sync::atomic::{AtomicBool, Ordering};
 use core::task::{Context, Poll, ready};
 use core::time::Duration;
 use std::path::PathBuf;
@@ -281,6 +282,8 @@ struct PemFiles<T, const N: usize> {
     paths: [PathBuf; N],
     read: ReadFiles<T, N>,
     last: Mutex<Arc<T>>,
+    /// The last read has failed, and the log has said so.
+    is_damaged: AtomicBool,
 }
 
 type ReadFiles<T, const N: usize> = fn(&[PathBuf; N]) -> Result<T, TlsError>;
@@ -288,14 +291,22 @@ type ReadFiles<T, const N: usize> = fn(&[PathBuf; N]) -> Result<T, TlsError>;
 impl<T, const N: usize> PemFiles<T, N> {
     fn new(paths: [PathBuf; N], read: ReadFiles<T, N>) -> Result<Self, TlsError> {
         let last = Mutex::new(Arc::new(read(&paths)?));
-        Ok(Self { paths, read, last })
+        Ok(Self {
+            paths,
+            read,
+            last,
+            is_damaged: AtomicBool::new(false),
+        })
     }
 
     fn current(&self) -> Arc<T> {
         // a second read of a pipe could block forever
         if self.paths.iter().all(|path| path.is_file()) {
-            match (self.read)(&self.paths) {
+            let content = (self.read)(&self.paths);
+            let was_damaged = self.is_damaged.swap(content.is_err(), Ordering::Relaxed);
+            match content {
                 Ok(content) => *locked(&self.last) = Arc::new(content),
+                Err(_) if was_damaged => {}
                 Err(error) => log::guarded(|| {
                     tracing::warn!(%error, files = ?self.paths, "the client keeps its former certificates");
                 }),

@@ -9,13 +9,16 @@ use core::assert_matches;
 use core::cell::Cell;
 use core::sync::atomic::{AtomicU32, Ordering};
 use core::time::Duration;
-use std::io;
+use std::fs;
+use std::io::{self, Read};
+use std::net::TcpListener;
 use std::sync::{Mutex, Once};
 use std::thread;
 use std::time::Instant;
 
 use futures_lite::future::block_on;
-use quorlock_driver::{Builder, Client, Credentials, Guard, Login, RestartCheck, Warning};
+use quorlock_driver::{Builder, Client, Credentials, Guard, Login, RestartCheck, Tls, Warning};
+use quorlock_tests::certificates::Certificates;
 use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::servers::{Fleet, Options, Server};
@@ -260,4 +263,26 @@ fn sentinels_that_all_refuse_the_client_are_reported_once() {
         thread::sleep(Duration::from_millis(1_500));
         assert_eq!((lines(), warnings()), (1, expected));
     }
+}
+
+/// The client reads the file again for each attempt to connect.
+#[test]
+fn each_damage_of_a_certificate_file_is_reported_once() {
+    let certificates = Certificates::new(None);
+    let (path, valid) = (certificates.path("ca.pem"), certificates.read("ca.pem"));
+    let tls = Tls::new().ca_file(&path).unwrap();
+    let node = TcpListener::bind("127.0.0.1:0").unwrap();
+    let builder = logging_builder().nodes([format!("rediss://{}", node.local_addr().unwrap())]);
+    let _client = builder.unwrap().tls(tls).build().unwrap();
+    for content in [&b"damaged"[..], &valid, b"damaged again"] {
+        // the client must not see half a file
+        fs::write(path.with_extension("new"), content).unwrap();
+        fs::rename(path.with_extension("new"), &path).unwrap();
+        for mut attempt in node.incoming().take(3).map(Result::unwrap) {
+            // the client has read the file before it sends its first byte
+            attempt.read_exact(&mut [0]).unwrap();
+        }
+    }
+    let lines = lines_with(&["keeps its former certificates"]);
+    assert_eq!(lines.len(), 2, "{lines:?}");
 }
