@@ -268,7 +268,7 @@ impl Transport {
         }
         self.read(cx, scratch, now);
         if self.flood.level > self.flood_limit {
-            let words = "it sends far more than it was asked for: is it a Redis server?";
+            let words = "it sends far more than it was asked for: messages have piled up during a pause of this process, or it is no Redis server";
             self.fail(&io::Error::other(words));
         }
         self.look(cx);

@@ -316,7 +316,13 @@ impl Refusal {
             return "the job may be done, but too few nodes have answered in time to know that"
                 .to_owned();
         }
+        if self.had_ticket && self.has(|it| *it == Problem::TokenTooHigh) {
+            return "the ticket is damaged, or the clocks of the servers differ".to_owned();
+        }
         let advice = match self.needed_quarantine().map(ends_in) {
+            Some(Some(left)) if self.had_ticket => {
+                format!("try again in {left:.1?}, unless the ticket has ended by then")
+            }
             Some(Some(left)) => format!("try again in {left:.1?}"),
             Some(None) => "check the clocks of the servers".to_owned(),
             None => return "too few nodes can be used".to_owned(),
@@ -420,6 +426,23 @@ mod tests {
             let refusal = refusal_with(problems);
             let error = AcquireError::Unreachable { refusal }.to_string();
             assert!(error.contains(words), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_advice_for_a_ticket_does_not_assume_that_it_is_valid() {
+        let (cause, left) = (QuarantineCause::NotArmed, Duration::from_secs(9));
+        for (problem, words) in [
+            (
+                Problem::Quarantined(Quarantine { cause, left }),
+                "9.0s, unless the ticket has ended by then",
+            ),
+            (Problem::TokenTooHigh, "the ticket is damaged"),
+        ] {
+            let mut refusal = refusal_with(vec![problem; 2]);
+            refusal.had_ticket = true;
+            let text = refusal.why_unreachable();
+            assert!(text.contains(words), "{text}");
         }
     }
 
