@@ -10,7 +10,7 @@ use bytes::Bytes;
 ///
 /// The default has no password, the default limits, and a new run id. It is a first incarnation, so it votes at once, unlike a
 /// real server that has just started.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub struct ServerConfig {
     /// Whether this is the first incarnation of the node, so that it can't have forgotten a lock. Clients with the default
     /// restart check then let it vote at once: they read `quorlock_first_incarnation` in `INFO`. Set it to `false` if your
@@ -46,6 +46,19 @@ impl Default for ServerConfig {
             replicas: 0,
             run_id: Incarnation::random(),
         }
+    }
+}
+
+impl fmt::Debug for ServerConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ServerConfig")
+            .field("first_incarnation", &self.first_incarnation)
+            .field("forbidden", &self.forbidden)
+            .field("limits", &self.limits)
+            .field("password", &self.password.as_ref().map(|_| "***"))
+            .field("replicas", &self.replicas)
+            .field("run_id", &self.run_id)
+            .finish()
     }
 }
 
@@ -157,5 +170,18 @@ mod tests {
         assert_eq!(id.next(), Incarnation::from_seed(7).next());
         assert_ne!(id.next(), id);
         assert_ne!(id.next().next(), id.next());
+    }
+
+    #[test]
+    fn a_printed_configuration_hides_its_password() {
+        let config = ServerConfig {
+            password: Some("secret".into()),
+            ..ServerConfig::default()
+        };
+        let text = format!("{config:?}");
+        assert!(
+            text.contains("password") && !text.contains("secret"),
+            "{text}"
+        );
     }
 }
