@@ -5,6 +5,7 @@ use core::hash::{BuildHasher, BuildHasherDefault, Hash};
 use core::task::{Poll, Waker};
 use std::collections::BTreeMap;
 use std::hash::DefaultHasher;
+use std::panic::catch_unwind;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The callers of a queue by their numbers, with the wakers of those that wait to get to the front.
@@ -85,13 +86,19 @@ impl Drop for QueuedCaller {
         }
         drop((queues, own));
         if let Some(next) = next {
-            next.wake();
+            // a panic would unwind through our caller, and leak the permit that it is about to return
+            let _panic = catch_unwind(|| next.wake());
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use core::pin::pin;
+    use core::task::Context;
+    use std::sync::Arc;
+    use std::task::Wake;
+
     use super::*;
 
     #[test]
@@ -102,5 +109,23 @@ mod tests {
         assert!(queues().contains_key(&queue.id));
         drop(second);
         assert!(!queues().contains_key(&queue.id));
+    }
+
+    #[test]
+    fn a_waker_that_panics_does_not_harm_the_caller_before_it() {
+        struct Faulty;
+        impl Wake for Faulty {
+            #[expect(clippy::panic, reason = "the fault under test")]
+            fn wake(self: Arc<Self>) {
+                panic!("a faulty waker");
+            }
+        }
+        let queue = CallerQueue::named("panics", 1);
+        let (first, second) = (queue.join(), queue.join());
+        let waker = Arc::new(Faulty).into();
+        let mut cx = Context::from_waker(&waker);
+        assert!(pin!(second.at_front()).poll(&mut cx).is_pending());
+        drop(first);
+        assert!(pin!(second.at_front()).poll(&mut cx).is_ready());
     }
 }
