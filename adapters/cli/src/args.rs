@@ -134,12 +134,21 @@ impl Cli {
             }
             // If `$KEY` is empty, `run $KEY -- sudo CMD` must not lock `sudo`. Only a key that looks like an option may follow `--`.
             let after_dashes = line.iter().skip_while(|word| *word != "--").skip(1);
-            if after_dashes.count() > run.command.len()
+            let after_dashes = after_dashes.count();
+            if after_dashes > run.command.len()
                 && run.key.as_ref().is_some_and(|key| !key.starts_with(b"-"))
             {
                 return Err("KEY must come before `--`: quorlock run KEY -- CMD [ARGUMENT]..");
             }
             if let Some(ticket) = &run.ticket {
+                // otherwise KEY would run as CMD, and use up the ticket
+                if let [first, dashes, ..] = &*run.command
+                    && first.as_bytes() == ticket.key()
+                    && dashes == "--"
+                    && after_dashes < run.command.len()
+                {
+                    return Err("--ticket replaces KEY: quorlock run --ticket TICKET -- CMD");
+                }
                 run.key = Some(ticket.key().clone());
                 run.ttl = Ttl::new(ticket.ttl()).ok();
             }

@@ -146,7 +146,11 @@ fn a_damaged_or_misplaced_ticket_is_refused_and_not_shown() {
     let ticket = |ttl: u32| format!("quorlock-ticket-1:Key:{ttl}:{}:5:{owner}", u64::MAX);
     let (whole, short) = (ticket(10_000), ticket(100));
     let quoted = format!("\"{whole}\"");
-    let table: [(&[&str], &str); 7] = [
+    let table: [(&[&str], &str); 8] = [
+        (
+            &["--ticket", &whole, "Key", "--", "true"],
+            "--ticket replaces KEY",
+        ),
         (
             &["--max-ttl=5s", "--ticket", &whole, "true"],
             "the lease of the ticket",
