@@ -182,23 +182,29 @@ impl NodeArgs {
         let files = files.map(|it| it.as_os_str().as_bytes());
         let values = files.chain(self.server_name.as_deref().map(str::as_bytes));
         let in_option = values.filter_map(stray).find(|it| *it != STRAY_PEM);
-        // `user:alice@example.com` may be a key, but not after `--node user:password@host`
-        let bare_nodes = self.nodes.iter().filter(|it| !it.contains("://"));
-        let users: Vec<_> = bare_nodes.filter_map(|it| user_of(it)).collect();
-        let has_user = |word: &&[u8]| {
-            user_of(&String::from_utf8_lossy(word)).is_some_and(|it| users.contains(&it))
+        let is_further_node = |word: &&[u8]| {
+            let word = String::from_utf8_lossy(word);
+            self.nodes.iter().any(|node| repeats_login(&word, node))
         };
-        let repeats_login = words.iter().any(has_user);
         in_option
             .or_else(|| words.iter().copied().find_map(stray))
-            .or(repeats_login.then_some(STRAY_URL))
+            .or_else(|| words.iter().any(is_further_node).then_some(STRAY_URL))
     }
 }
 
-/// The user in `USER:PASSWORD@HOST`.
-fn user_of(word: &str) -> Option<&str> {
+/// Whether a word has the user and the password of this node. If neither has a scheme, the same user is enough. Any other word with a
+/// login may be a key, such as `user:alice@example.com`.
+fn repeats_login(word: &str, node: &str) -> bool {
+    let is_bare = !node.contains("://") && !word.contains("://");
+    let mut logins = login_of(word).into_iter().zip(login_of(node));
+    logins.any(|(ours, theirs)| ours == theirs || is_bare && ours.0 == theirs.0)
+}
+
+/// The user and the password in `[SCHEME://]USER:PASSWORD@HOST`.
+fn login_of(word: &str) -> Option<(&str, &str)> {
     let (login, _) = word.rsplit_once('@')?;
-    login.split_once(':').map(|(user, _)| user)
+    let login = login.split_once("://").map_or(login, |(_, rest)| rest);
+    login.split_once(':')
 }
 
 /// Whether this process is a part of the command of another `quorlock run`.
@@ -251,7 +257,8 @@ fn hide_secrets(error: clap::Error) -> clap::Error {
     let has_value = |word: &String| word.starts_with("--") && word.contains(is_sign);
     let is_unknown = error.kind() == ErrorKind::UnknownArgument;
     let is_joined = is_unknown && words.iter().any(has_value);
-    let is_node = is_unknown && words.iter().any(|word| user_of(word).is_some());
+    let has_login = |word: &String| word.rsplit_once('@').is_some_and(|it| it.0.contains(':'));
+    let is_node = is_unknown && words.iter().any(has_login);
     let stray = words.iter().find_map(|word| stray(word.as_bytes()));
     let hidden = stray
         .or(is_joined.then_some(JOINED))

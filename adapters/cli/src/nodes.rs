@@ -398,8 +398,8 @@ fn is_cut(urls: &[String]) -> bool {
     let may_go_on = |(place, url): (usize, &String)| {
         let later = urls.iter().skip(place + 1);
         let mut without_scheme = later.take_while(|next| !next.contains("://"));
-        // an `@` may be a part of the password, but a list without any scheme has no better way to name a user
-        let has_open_password = url.contains("://") || url.contains(':') && !url.contains('@');
+        // an `@` does not end the password, because it may be a part of it
+        let has_open_password = url.contains(':');
         without_scheme
             .any(|next| ends_with_password(url) || has_open_password && next.contains('@'))
     };
@@ -432,7 +432,10 @@ mod tests {
     fn a_password_that_was_cut_is_noticed() {
         let cut = |list: &str| is_cut(&split(list));
         assert!(cut("redis://:pass,word@a") && cut("redis://u:pass word@a redis://b"));
-        assert!(!cut(":password@a,u:pass@b,/run/redis@1/s,c:1"));
+        assert!(cut("u:top@se,/cret@a") && cut("u:top@se,cr:et@a"));
+        assert!(!cut(
+            ":password@a,redis://u:pass@b,unix:///run/redis@1/s,c:1"
+        ));
         assert!(!cut("redis://:password@a,c:1,unix:///run/redis@1/s"));
         assert!(cut("redis://u:top@se,/cret@a") && cut("redis://u:top@se cr:et@a"));
         assert!(cut("redis://user:1234,/secret@a") && cut("redis://user:12,sec:ret@a"));

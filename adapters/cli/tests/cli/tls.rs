@@ -405,6 +405,8 @@ fn a_password_in_the_wrong_place_is_not_shown() {
         ("status --node u:s3cret@a u:s3cret@b", "once for each"),
         ("run --node u:s3cret@a u:s3cret@b:1 true", "once for each"),
         ("run --node u:other@a u:s3cret@b true", "once for each"),
+        ("status --node redis://u:s3cret@a u:s3cret@b", "once for"),
+        ("run --node URL rediz://:s3cret@b true", "once for each"),
         ("arm --node u:other@a v:s3cret@b", "once for each"),
         ("status --node URL URL,URL", "once for each"),
         ("status --node URL redis://u:a/s3cret@h:x", "once for each"),
