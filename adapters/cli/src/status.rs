@@ -1,5 +1,6 @@
 //! `quorlock status` and `quorlock unlock`: which nodes vote, and who holds a lock.
 
+use core::future::pending;
 use core::time::Duration;
 use std::collections::{BTreeMap, HashSet};
 use std::io;
@@ -12,7 +13,7 @@ use quorlock_resp::Value;
 use quorlock_tokio::{
     CommandError, Fencing, Holder, LockStatus, NodeStatus, Owner, Problem, ServerError, StoredLock,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::args::AskArgs;
 use crate::client::{AdminConnection, block_on, within};
@@ -170,12 +171,26 @@ async fn take_away(
     max_ttl: Duration,
     left: impl Fn() -> Duration,
 ) -> Result<(LockStatus, Option<&'static str>), Failed> {
-    let status = observer
-        .client
-        .unlock_owners(key, former)
-        .await
-        .map_err(Failed::usage)?;
-    let mut kept = why_kept(former, &status, observer.client.votes_needed());
+    let needed = observer.client.votes_needed();
+    let may_be_new = |stored: &StoredLock| {
+        let owner = stored.owner.as_ref().filter(|_| !stored.is_mark());
+        owner.is_some_and(|it| Owner::from_text(it).is_some() && !former.may_be_held_by(it, needed))
+    };
+    let explain_wait = async {
+        sleep(Duration::from_secs(1)).await;
+        let mut keys = former.nodes.iter().flat_map(|(_, it)| it);
+        if keys.any(may_be_new) && matches!(former.holder, Holder::Blocked(_) | Holder::Unknown) {
+            complain(
+                "waiting, because the owner of a key without a quorum may be just getting the lock",
+            );
+        }
+        pending().await
+    };
+    let status = tokio::select! {
+        status = observer.client.unlock_owners(key, former) => status.map_err(Failed::usage)?,
+        never = explain_wait => never,
+    };
+    let mut kept = why_kept(former, &status, needed);
     if kept.is_none() {
         match within(left(), Box::pin(observer.is_cut_off(&status))).await {
             Ok(is_cut_off) => kept = is_cut_off.then_some(CUT_OFF),
@@ -193,13 +208,8 @@ async fn take_away(
         Holder::Blocked(_) | Holder::Free | Holder::Unknown => false,
     };
     // whether the client has left this key on purpose
-    let was_spared = |stored: &StoredLock| {
-        let needed = observer.client.votes_needed();
-        let may_be_new =
-            |it: &Bytes| Owner::from_text(it).is_some() && !former.may_be_held_by(it, needed);
-        let is_lease = !stored.is_mark() && stored.left.is_some_and(|left| left <= max_ttl);
-        is_lease && stored.owner.as_ref().is_some_and(may_be_new)
-    };
+    let was_spared =
+        |stored: &StoredLock| may_be_new(stored) && stored.left.is_some_and(|left| left <= max_ttl);
     for (name, stored) in &status.nodes {
         let has_refused = kept.is_none()
             && has_old_key(former, stored)

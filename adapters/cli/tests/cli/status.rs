@@ -379,7 +379,8 @@ fn unlock_gives_the_owner_of_a_blocking_key_the_time_of_a_round() {
     let began = Instant::now();
     let told = outcome(quorlock_on("unlock", &fleet.urls(), &["key"]));
     let took = began.elapsed();
-    assert_eq!((told.code(), &*told.stderr), (0, ""));
+    assert_eq!((told.code(), told.stderr.lines().count()), (0, 1));
+    assert!(told.stderr.contains("waiting"), "{}", told.stderr);
     assert!(told.stdout.contains("`key`: free"), "{}", told.stdout);
     assert!((2_500..5_500).contains(&took.as_millis()), "{took:?}");
 }
