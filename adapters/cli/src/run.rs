@@ -413,6 +413,11 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
         ) if *left > 2 * args.nodes.max_ttl.as_duration() => {
             format!("{error}. {}", why_so_long(refusal))
         }
+        (AcquireError::Unreachable { refusal }, _) if may_wait_for_replicas(refusal, args) => {
+            format!(
+                "{error}. A node that waits for a missing replica looks silent: make --replica-timeout shorter than half of --ttl"
+            )
+        }
         (AcquireError::Unreachable { refusal }, _) if is_cut_short(refusal, args) => format!(
             "{error}. A single try may take only half of the lease, including the time to connect. If the nodes are far \
              away, raise --ttl, or use --wait"
@@ -458,6 +463,13 @@ fn is_cut_short(refusal: &Refusal, args: &RunArgs) -> bool {
         && limit < Timing::DEFAULT.round_timeout
         && limit <= refusal.waited
         && refusal.has(|it| matches!(it, Problem::Connecting | Problem::Silent))
+}
+
+/// Whether a silent node may still be waiting for its replicas when a round ends.
+fn may_wait_for_replicas(refusal: &Refusal, args: &RunArgs) -> bool {
+    let replication = args.votes.replicas.replication();
+    replication.is_some_and(|it| it.timeout >= args.ttl() / 2)
+        && refusal.has(|it| *it == Problem::Silent)
 }
 
 /// The variables that tell the command about its lock. `until` is the end of the first lease.

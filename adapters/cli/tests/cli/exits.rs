@@ -401,6 +401,16 @@ fn a_single_try_with_a_lease_too_short_for_distant_nodes_says_what_helps() {
     assert!(!down.stderr.contains(advice), "{}", down.stderr);
 }
 
+/// The server answers only when its wait for the replica is over, and the round has ended by then.
+#[test]
+fn a_replica_timeout_that_outlasts_a_round_is_named() {
+    let fleet = Fleet::start(1);
+    let words = "-q --ttl 1s --replicas 1 --replica-timeout 4s -w 1.5 key true";
+    let ran = outcome(run_on(&fleet.urls(), &words.split(' ').collect::<Vec<_>>()));
+    assert_eq!(ran.code(), 69, "{}", ran.stderr);
+    assert!(ran.stderr.contains("--replica-timeout"), "{}", ran.stderr);
+}
+
 /// The round is lost before the third node is connected. That is no outage: `-E` must apply.
 #[test]
 fn a_node_that_is_still_connecting_does_not_hide_a_holder() {
