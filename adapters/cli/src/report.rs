@@ -270,6 +270,7 @@ pub(crate) fn lost(
         None | Some(LostCause::Expired) if suspended => {
             "the job was suspended for too long to renew it"
         }
+        None if dead_at.is_none() => "the start took too long for the lease",
         None | Some(LostCause::Expired) => "it could not be renewed in time",
         Some(LostCause::ClockWentBack) => "this machine's clock went back",
         Some(LostCause::KeyMissing) => "its key was deleted, or the servers lost it",
@@ -349,6 +350,14 @@ pub(crate) fn unkillable(pid: i32) -> Line {
         "process {pid} belongs to another user and can't be killed: end it yourself, or it may outlive the lock"
     );
     Line::new(text, Fields::of("event", "unkillable").with("pid", pid)).urgent_if(true)
+}
+
+/// The command has died of a signal, and its other processes got `SIGKILL` this long `after` their `SIGTERM`.
+pub(crate) fn killed(after: Duration) -> Line {
+    let text = format!(
+        "processes of the command still ran {after:.1?} after SIGTERM, and got SIGKILL. They have until --kill-after, but not beyond the lease"
+    );
+    warning(&text, false)
 }
 
 pub(crate) fn failed(failed: &Failed) -> Line {

@@ -163,11 +163,16 @@ impl Supervisor {
                         return Ok(lost_while(ended, guard, lost).map_or(held, Ended::Lost));
                     }
                     Some(FromKeeper::LeftRunning(left)) => report.say(&report::left_running(left)),
+                    Some(FromKeeper::NoInput(number)) => {
+                        let what = "the command was not started, because lock-keeper can't give it the standard input";
+                        return Err(Failed::system(what, io::Error::from_raw_os_error(number)));
+                    }
                     Some(FromKeeper::NotStarted(number)) => {
                         let error = io::Error::from_raw_os_error(number);
                         let exit = Exit::of_exec_error(&error);
                         return Err(Failed::new(exit, format_args!("{}: {error}", program.display())));
                     }
+                    Some(FromKeeper::OutOfPatience(after)) => report.say(&report::killed(after)),
                     Some(FromKeeper::Ready) => {
                         // the event loop may not have reported these yet
                         let signals = self.signals.take().collect();

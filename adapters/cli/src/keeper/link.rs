@@ -60,8 +60,13 @@ pub(crate) enum FromKeeper {
     Failed(i32),
     /// The command has ended, but some of its processes are still running.
     LeftRunning(LeftRunning),
+    /// The command was not started, because this system error has kept the keeper from passing on its input. Always the last
+    /// message.
+    NoInput(i32),
     /// The command can't be started, because of this system error. Always the last message.
     NotStarted(i32),
+    /// Processes were still running this long after `SIGTERM`, and the keeper has killed them.
+    OutOfPatience(Duration),
     /// The starter of the command waits for [`ToKeeper::Go`]. If Ctrl-Z has stopped `quorlock`, that answer comes only after `fg`.
     Ready,
     /// This process belongs to another user and can't be killed.

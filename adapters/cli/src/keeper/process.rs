@@ -114,6 +114,7 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
         witness,
         counted: false,
         ending: None,
+        patient_since: None,
         told_unkillable: false,
         pause: FIRST_PAUSE,
     };
@@ -208,6 +209,8 @@ struct Supervision {
     counted: bool,
     /// Set when the keeper has started to end all processes. A renewal does not stop that.
     ending: Option<Ending>,
+    /// When [`end`](Self::end) has sent `SIGTERM`, until `SIGKILL` follows.
+    patient_since: Option<Moment>,
     told_unkillable: bool,
     /// The next pause between two attempts to kill all processes.
     pause: Duration,
@@ -263,7 +266,7 @@ impl Supervision {
         let error = self.tree.start_error();
         // Ctrl-Z may have stopped only `quorlock`, which must now release the lock or mark the job
         self.stop_or_continue_quorlock(Signal::CONT);
-        self.tell(&error.map_or(ended, FromKeeper::NotStarted));
+        self.tell(&error.unwrap_or(ended));
         Ok(())
     }
 
@@ -377,6 +380,7 @@ impl Supervision {
             self.ending = Some(Ending::Killed);
             self.deadline.kill = self.deadline.kill.min(Moment::now().after(patience));
             if !patience.is_zero() {
+                self.patient_since = Some(Moment::now());
                 self.terminate(spared);
             }
         }
@@ -436,6 +440,9 @@ impl Supervision {
                 {
                     self.told_unkillable = true;
                     self.tell(&FromKeeper::Unkillable(pid.as_raw_pid()));
+                }
+                if let Some(since) = self.patient_since.take() {
+                    self.tell(&FromKeeper::OutOfPatience(now.since(since)));
                 }
                 next = now.after(self.pause);
                 self.pause = (self.pause * 5 / 4).min(Duration::from_millis(100));

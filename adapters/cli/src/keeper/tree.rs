@@ -17,7 +17,7 @@ use rustix::process::{
     test_kill_process, test_kill_process_group,
 };
 
-use super::link::{Assignment, helper, receive_stdin, send_stdin};
+use super::link::{Assignment, FromKeeper, helper, receive_stdin, send_stdin};
 use crate::exit::Exit;
 use crate::signals::ignores;
 
@@ -43,6 +43,8 @@ pub(super) struct ProcessTree {
     /// The command has ended, and its group was seen empty. Then its id may belong to another group.
     group_is_gone: bool,
     starter: UnixStream,
+    /// The system error that has kept the starter from getting the input of the command.
+    input_error: Option<i32>,
 }
 
 /// The state of the command itself, without its descendants.
@@ -74,22 +76,26 @@ impl ProcessTree {
             shared: terminal_job.or_else(group_of_parent),
             group_is_gone: false,
             starter,
+            input_error: None,
         })
     }
 
     /// Lets the starter become the command.
-    pub(super) fn go(&self, stdin: &OwnedFd) {
+    pub(super) fn go(&mut self, stdin: &OwnedFd) {
         // If this fails, the starter has died, or the system refuses to pass the descriptor. In the second case, the starter
         // exits when its input ends.
-        let _ = send_stdin(&self.starter, stdin.as_fd());
+        let error = send_stdin(&self.starter, stdin.as_fd()).err();
+        let refusal = error.filter(|it| it.kind() != ErrorKind::BrokenPipe);
+        self.input_error = refusal.as_ref().map(error_number);
         let _ = self.starter.shutdown(Shutdown::Write);
     }
 
-    /// The system error that has kept the command from starting. Call this only after the command has ended.
-    pub(super) fn start_error(&mut self) -> Option<i32> {
+    /// Reports the system error that has kept the command from starting. Call this only after the command has ended.
+    pub(super) fn start_error(&mut self) -> Option<FromKeeper> {
         let mut number = [0; 4];
         self.starter.read_exact(&mut number).ok()?;
-        Some(i32::from_ne_bytes(number))
+        let not_started = FromKeeper::NotStarted(i32::from_ne_bytes(number));
+        Some(self.input_error.map_or(not_started, FromKeeper::NoInput))
     }
 
     /// After the command has ended, its process id may belong to another process.

@@ -375,6 +375,20 @@ fn the_steps_of_a_script_that_dies_get_its_signal_once() {
 }
 
 #[test]
+fn a_cleanup_that_is_cut_short_is_reported() {
+    let fleet = Fleet::start(1);
+    for (trap, kill_after, warnings) in [("''", "100ms", 1), ("-", "4s", 0)] {
+        let marks = Marks::new();
+        let script = format!(
+            "(trap {trap} TERM; touch ready; exec sleep 30) & until [ -e ready ]; do sleep 0.01; done; kill $$"
+        );
+        let ran = run_script(&fleet, &marks, &["--kill-after", kill_after], &script).finish();
+        let count = ran.stderr.matches("SIGKILL").count();
+        assert_eq!((ran.code(), count), (143, warnings), "{}", ran.stderr);
+    }
+}
+
+#[test]
 fn a_signal_ends_the_wait_and_leaves_nothing() {
     let _turn = turn::take();
     let fleet = Fleet::start(3);

@@ -244,7 +244,8 @@ fn a_command_whose_start_comes_too_late_is_not_called_dead() {
     let outcome = outcome(run_preloaded(&fleet, &marks, source, &words));
     assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
     assert!(!marks.path("ran").exists(), "{}", outcome.stderr);
-    assert!(outcome.stderr.contains("not started"), "{}", outcome.stderr);
+    let text = "the start took too long for the lease; the command was not started";
+    assert!(outcome.stderr.contains(text), "{}", outcome.stderr);
 }
 
 /// A new child is in the process group of the keeper until it sets its own. If `quorlock` kills it at that moment, the keeper must
@@ -405,6 +406,18 @@ fn a_keeper_that_lacks_a_system_call_is_a_failure_of_the_system() {
         assert!(ran.stderr.contains("not permitted"), "{}", ran.stderr);
         hold_key(&fleet[0]);
     }
+}
+
+/// Status 126 would blame the command.
+#[test]
+fn a_keeper_that_cannot_pass_on_the_input_is_a_failure_of_the_system() {
+    let action = "SECCOMP_RET_ERRNO | ETOOMANYREFS";
+    let source = filter_of("lock-keeper", "SYS_sendmsg", action);
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let ran = outcome(run_preloaded(&fleet, &marks, &source, &["key", "echo"]));
+    assert_eq!((ran.code(), &*ran.stdout), (71, ""), "{}", ran.stderr);
+    assert!(ran.stderr.contains("Too many references"), "{}", ran.stderr);
+    assert_empty(&fleet);
 }
 
 /// With status 0, a job would count as done.
