@@ -920,6 +920,17 @@ fn a_node_with_the_key_of_a_waiter_gets_the_mark_again_after_a_lost_answer() {
     assert_eq!(world.command(Operation::HandOver).to, nodes(&[2]));
 }
 
+/// A job on one node has finished with a mark of `span` ms. The connection has broken before the answer, and the node is down.
+fn with_unanswered_mark(span: u64) -> World {
+    let mut world = World::new(1);
+    let lock = world.hold();
+    world.set.finish(world.now, lock, millis(span)).unwrap();
+    let mark = world.command(Operation::HandOver);
+    world.down(0);
+    world.answer(0, &mark, Said::ConnectionLost);
+    world
+}
+
 /// The answer to the first attempt is lost. If that attempt has run, the node has the mark, unless the mark has ended since.
 #[test]
 fn a_repeated_mark_shows_a_loss_if_the_node_has_no_mark() {
@@ -934,12 +945,7 @@ fn a_repeated_mark_shows_a_loss_if_the_node_has_no_mark() {
         (TTL, both(held(TTL), held(TTL)), Verdict::ExpiredEarlier),
         (100, both(Said::Missing, Said::Done), Verdict::Verified),
     ] {
-        let mut world = World::new(1);
-        let lock = world.hold();
-        world.set.finish(world.now, lock, millis(span)).unwrap();
-        let mark = world.command(Operation::HandOver);
-        world.down(0);
-        world.answer(0, &mark, Said::ConnectionLost);
+        let mut world = with_unanswered_mark(span);
         world.ready(0);
         let again = world.command(Operation::HandOver);
         world.now += millis(200);
@@ -1053,12 +1059,7 @@ fn a_mark_of_no_length_is_a_plain_release() {
 #[test]
 fn a_late_mark_needs_no_key_and_lasts_for_most_of_its_span() {
     for (span, lasts) in [(800, 600), (60_000, 2_000)] {
-        let mut world = World::new(1);
-        let lock = world.hold();
-        world.set.finish(world.now, lock, millis(span)).unwrap();
-        let mark = world.command(Operation::HandOver);
-        world.down(0);
-        world.answer(0, &mark, Said::ConnectionLost);
+        let mut world = with_unanswered_mark(span);
         world.now = at(span - 100);
         world.ready(0);
         let again = world.command(Operation::HandOver);
