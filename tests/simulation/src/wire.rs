@@ -272,8 +272,7 @@ pub(super) fn code(reply: &[u8]) -> Option<i64> {
         _ => {}
     }
     let reply = match reply {
-        // an array of up to nine elements
-        [b'*', _, b'\r', b'\n', items @ ..] => items,
+        [b'*', ..] => reply.splitn(2, |byte| *byte == b'\n').nth(1)?,
         _ => reply,
     };
     let line = reply
