@@ -181,6 +181,11 @@ impl World<'_> {
             return Ok(());
         };
         let owner = wanted.grant.map(|it| OwnerName::of(it.owner));
+        if let Some(owner) = owner {
+            let nodes = released.report.confirmed().iter();
+            let nodes = nodes.map(|node| self.clients[client].peer(node).server);
+            self.rounds.check_released(owner, nodes)?;
+        }
         let marked = owner.filter(|_| wanted.operation.finish == Finish::Done);
         let only_marked = NodeSet::first(self.servers.len())
             .iter()

@@ -139,6 +139,21 @@ impl Rounds {
         Ok(())
     }
 
+    /// Checks that these nodes have executed the release of a client that reports them as released.
+    pub(super) fn check_released(
+        &mut self,
+        owner: OwnerName,
+        mut nodes: impl Iterator<Item = usize>,
+    ) -> Checked {
+        let released = self.of(owner).released;
+        match nodes.find(|node| released >> node & 1 == 0) {
+            None => Ok(()),
+            Some(node) => Err(Invariant::TrueVerdicts.broken(format!(
+                "node {node} counts as released, but it has not executed the release"
+            ))),
+        }
+    }
+
     /// Whether this node has never had the key of this owner. False in a cluster, where keys move.
     pub(super) fn never_had_key(&mut self, owner: OwnerName, node: usize) -> bool {
         !self.clustered && self.of(owner).granted >> node & 1 == 0
@@ -270,6 +285,17 @@ mod tests {
         rounds.granted_late(4, OWNER);
         assert_eq!(rounds.overtaken(OWNER), 1 << 3);
         assert_eq!(rounds.overtaken(OwnerName { round: 6, ..OWNER }), 0);
+    }
+
+    #[test]
+    fn i07_a_release_that_a_node_has_not_executed_is_seen() {
+        let (mut rounds, release) = (Rounds::default(), request(Ask::Release));
+        rounds.executed(3, &release);
+        rounds.sent(4, &release);
+        for (node, seen) in [(3, false), (4, true)] {
+            let checked = rounds.check_released(OWNER, [3, node].into_iter());
+            assert_eq!(broken(checked), seen.then_some(Invariant::TrueVerdicts));
+        }
     }
 
     #[test]
