@@ -217,6 +217,13 @@ pub enum FaultKind {
         /// The node, by number.
         node: usize,
     },
+    /// An operator turns eviction on for a while. The node reports that policy, but its memory never fills up.
+    Evict {
+        /// The node, by number.
+        node: usize,
+        /// The length of the fault.
+        span: Duration,
+    },
     /// A node loses its scripts, as by `SCRIPT FLUSH`. Its connections stay open.
     ForgetScripts {
         /// The node, by number.

@@ -44,6 +44,8 @@ pub(super) struct Server {
     pub(super) connections: Vec<(ConnectionId, usize)>,
     /// The process is paused until then.
     pub(super) paused_until: u64,
+    /// It reports a policy that evicts keys until then.
+    pub(super) evicts_until: u64,
     pub(super) repeating: Repeating,
     /// The fault that has ended the process.
     pub(super) down_by: Option<usize>,
@@ -112,6 +114,7 @@ impl Server {
             renewals: vec![Renewal::default(); plan.settings.keys],
             connections: Vec::new(),
             paused_until: 0,
+            evicts_until: 0,
             repeating: Repeating::default(),
             down_by: None,
             address: 0,
@@ -210,6 +213,10 @@ impl Server {
         let before = look(self);
         let answered = output.len();
         let progress = self.node.handle_input(time, connection, input, output);
+        if now < self.evicts_until && output[answered..].ends_with(b":noeviction\r\n\r\n") {
+            output.truncate(answered);
+            encode::bulk(output, b"maxmemory:1\r\nmaxmemory_policy:allkeys-lru\r\n");
+        }
         let code = wire::code(&output[answered..]);
         // the handshake expects `NOSCRIPT`
         let is_trial = |refusal: &&str| request.ask == Ask::Other && *refusal == wire::NO_SCRIPT;

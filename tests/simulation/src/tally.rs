@@ -72,6 +72,8 @@ tally! {
     foreign_releases: "releases of another's key",
     /// Acquires that were refused or not sent, because the node may have forgotten locks.
     guarded: "refused after a restart",
+    /// Nodes that a client reported because they may evict keys.
+    evicting: "nodes that may evict",
     /// Acquires that were refused because the node had a higher token.
     outbid: "tokens too low",
     /// Acquires that were refused because another waiter came earlier.
@@ -160,6 +162,7 @@ impl Tally {
             Event::Lost(_) => self.lost += 1,
             Event::Node(news) => {
                 self.guarded += u64::from(matches!(news.problem, Some(Problem::Quarantined(_))));
+                self.evicting += u64::from(matches!(news.problem, Some(Problem::Evicts(_))));
             }
             Event::Released(released) => match released.verdict {
                 Verdict::ExpiredEarlier => self.expired_earlier += 1,

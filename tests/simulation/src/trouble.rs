@@ -36,6 +36,10 @@ impl World<'_> {
                 self.servers[node].jump(by_us);
             }
             FaultKind::Cut { client, node, fate } => self.cut(client, node, fate),
+            FaultKind::Evict { node, span } => {
+                let server = &mut self.servers[node];
+                server.evicts_until = server.evicts_until.max(self.now + nanos(span));
+            }
             FaultKind::Failover { node, down } => self.fail_over(fault, node, nanos(down)),
             FaultKind::Flush { node } => {
                 self.tally.amnesia += 1;
@@ -150,6 +154,7 @@ impl World<'_> {
             | FaultKind::Repeat { .. }
             | FaultKind::ClockJump { .. }
             | FaultKind::Cut { .. }
+            | FaultKind::Evict { .. }
             | FaultKind::Flush { .. }
             | FaultKind::ForgetScripts { .. }
             | FaultKind::Hold { .. }
@@ -223,6 +228,7 @@ impl World<'_> {
                 recorder.fault(Some(Place::Client(client)), (now, now), &label);
                 return;
             }
+            FaultKind::Evict { node, span } => (Some(Place::Node(node)), span, "may evict keys"),
             FaultKind::Failover { node, down } => {
                 let label = "dies, replica takes over";
                 (Some(Place::Node(node)), down, label)

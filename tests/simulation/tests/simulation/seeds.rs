@@ -141,6 +141,7 @@ fn node_of(fault: &Fault) -> usize {
     match fault.kind {
         FaultKind::ClockJump { node, .. }
         | FaultKind::Cut { node, .. }
+        | FaultKind::Evict { node, .. }
         | FaultKind::Failover { node, .. }
         | FaultKind::Flush { node }
         | FaultKind::ForgetScripts { node }
@@ -193,6 +194,30 @@ fn i15_clocks_of_clients_may_step_forward() {
     };
     let sum = sweep(seeds(900_000, 4 * SEEDS), plan);
     assert_seen(&[("acquired", sum.acquired), ("lost", sum.lost)], 1);
+}
+
+/// A node that begins to evict loses its vote, and gets it back. That must not cut a quarantine short, or leave a key behind.
+#[test]
+fn i18_operators_turn_eviction_on_and_off() {
+    let plan = |seed: u64| {
+        let mut random = Rng::with_seed(seed.rotate_left(40));
+        let mut plan = Profile::Mixed.plan(seed);
+        // clients read the policy after four of these
+        plan.settings.timing.ping_after = Duration::from_millis(100);
+        for _ in 0..random.u8(1..=4) {
+            let node = random.usize(..plan.node_clocks.len());
+            let [at, span] = [4_000, 2_000].map(|most| Duration::from_millis(random.u64(1..most)));
+            let kind = FaultKind::Evict { node, span };
+            plan.faults.push(Fault { at, kind });
+        }
+        plan
+    };
+    let sum = sweep(seeds(1_100_000, SEEDS), plan);
+    let seen = [
+        ("acquired", sum.acquired),
+        ("nodes that may evict", sum.evicting),
+    ];
+    assert_seen(&seen, 1);
 }
 
 /// Connections break all the time. No keys are left, and no reply is taken for the reply to another command.
