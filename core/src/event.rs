@@ -301,7 +301,8 @@ pub struct Inspected {
     pub nodes: Vec<(NodeId, Result<StoredLock, CommandError>)>,
 }
 
-/// Who held a lock when the nodes were asked. This may have changed since, so it does not replace a lock of your own.
+/// Who held a lock when the nodes were asked. This may have changed since, so it does not replace a lock of your own. A held lock
+/// can even look free or blocked: if nodes have lost its key, or if its holder restores a key while the nodes answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Holder {
     /// No owner has a quorum, but keys or marks on the nodes keep every client from getting one. That lasts for this long, unless

@@ -7,6 +7,7 @@ use quorlock_core::{
 
 use super::clock::ttl;
 use super::cluster;
+use super::inspections::Inspection;
 use super::plan::{Clock, Operation, Plan, Subject, choose};
 use crate::client_id;
 
@@ -64,6 +65,7 @@ pub(super) struct Participant {
     /// The fault that has ended the process.
     pub(super) down_by: Option<usize>,
     pub(super) wanted: Vec<Wanted>,
+    pub(super) inspections: Vec<Inspection>,
     /// Locks that applications have ended since the last poll. The client may still report what happened to them before.
     pub(super) ended: Vec<LockId>,
     /// Its next poll is in the queue; see [`Settings::busy`](super::plan::Settings).
@@ -87,6 +89,7 @@ impl Participant {
             paused_until: 0,
             down_by: None,
             wanted: Vec::new(),
+            inspections: Vec::new(),
             ended: Vec::new(),
             will_poll: false,
             closes_by: None,
@@ -187,6 +190,7 @@ impl Participant {
         self.closes_by = None;
         self.closed = false;
         self.wanted.clear();
+        self.inspections.clear();
     }
 
     /// Whether an application waits for a lock.

@@ -106,6 +106,15 @@ impl World<'_> {
             let what = format!("client {client} has not closed by its deadline");
             return Err(Invariant::Progress.broken(what));
         }
+        let is_over = |by| by < now || participant.closed;
+        if participant
+            .inspections
+            .iter()
+            .any(|it| is_over(it.answer_by))
+        {
+            let what = format!("client {client} got no result of an inspection");
+            return Err(Invariant::Progress.broken(what));
+        }
         match participant.unanswered(now) {
             None => Ok(()),
             Some(wanted) => Err(Invariant::Progress.broken(format!(

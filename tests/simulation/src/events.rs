@@ -70,8 +70,10 @@ impl World<'_> {
                 self.note(client, || "extension failed".into());
                 (6, it.valid_until.as_nanos())
             }
-            // no simulated client asks who holds a lock
-            Event::Inspected(_) => return Ok(()),
+            Event::Inspected(it) => {
+                self.inspected(client, it)?;
+                (11, it.user_data)
+            }
             Event::Lost(it) => {
                 self.note(client, || "lost".into());
                 self.lost(client, it.lock);

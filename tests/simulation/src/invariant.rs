@@ -49,6 +49,8 @@ pub enum Invariant {
     FailureExplained,
     /// A client understands each reply of a node. Otherwise it would close a healthy connection, which no other invariant forbids.
     RepliesUnderstood,
+    /// If a client holds a lock during a whole inspection, the inspection finds that owner, or has too few answers.
+    TrueInspections,
 }
 
 impl Invariant {
@@ -75,6 +77,7 @@ impl Invariant {
             Self::OneAdoption => "one adoption",
             Self::OneInFlight => "one command in flight",
             Self::RepliesUnderstood => "replies are understood",
+            Self::TrueInspections => "true inspections",
         }
     }
 

@@ -27,6 +27,7 @@ mod ending;
 mod events;
 pub mod faults;
 pub mod hosts;
+mod inspections;
 mod invariant;
 mod key_checks;
 mod network;

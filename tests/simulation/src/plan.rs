@@ -75,6 +75,10 @@ pub struct Settings {
     /// After a client has polled, it does other work for up to this time. Then it handles everything that has happened, and only
     /// then polls again. `None`: it polls after each call.
     pub busy: Option<Duration>,
+    /// Until the faults end, each client inspects a key after pauses of up to this time. `None`: no client inspects.
+    pub inspect_within: Option<Duration>,
+    /// A node that runs answers a probe after this time, even if its links hold messages back. `None`: clients send no probes.
+    pub probe_delay: Option<Duration>,
     /// A socket is full when this many bytes are on their way to its node. There is no limit when the faults are over.
     pub socket: usize,
     /// Some nodes, and the commands that they refuse; see [`ServerConfig::forbidden`](quorlock_embedded::ServerConfig).
@@ -111,6 +115,8 @@ impl Settings {
         limits: Limits::DEFAULT,
         backwards: false,
         busy: None,
+        inspect_within: None,
+        probe_delay: None,
         socket: usize::MAX,
         forbidden: (Members::ALL, &[]),
     };
@@ -547,6 +553,7 @@ pub(super) enum Subject {
     Cut = 1,
     Delay = 2,
     Error = 7,
+    Inspection = 11,
     Jitter = 3,
     Lag = 5,
     Lease = 9,

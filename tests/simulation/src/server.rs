@@ -40,6 +40,8 @@ pub(super) struct Server {
     queues: Vec<Bytes>,
     max_ttl: Duration,
     pub(super) renewals: Vec<Renewal>,
+    /// For each key, when a request last gave it another owner.
+    pub(super) taken_at: Vec<u64>,
     /// Open connections: the node's name for each, and its number in the world.
     pub(super) connections: Vec<(ConnectionId, usize)>,
     /// The process is paused until then.
@@ -112,6 +114,7 @@ impl Server {
                 .collect(),
             max_ttl: plan.settings.max_ttl,
             renewals: vec![Renewal::default(); plan.settings.keys],
+            taken_at: vec![0; plan.settings.keys],
             connections: Vec::new(),
             paused_until: 0,
             evicts_until: 0,
@@ -248,6 +251,9 @@ impl Server {
                 None => step.check(),
             });
             checked = checked.and_then(|()| self.check_queue(time, key));
+            if before.as_ref().and_then(owner) != after.as_ref().and_then(owner) {
+                self.taken_at[key] = now;
+            }
             if before != after {
                 changes.push((key, self.change(now, request, key, after.as_ref())));
             }

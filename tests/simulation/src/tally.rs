@@ -94,6 +94,10 @@ tally! {
     unknown_scripts: "unknown scripts",
     /// Acquires that a node refused because their deadline had passed.
     past_deadline: "acquires past their deadline",
+    /// Inspections of a lock that a client held all the time.
+    inspected_held: "inspected while held",
+    /// Probes that a node answered.
+    probes: "probes answered",
     /// Writes that the storage accepted.
     writes: "writes",
     /// Writes that the storage refused because of their token.

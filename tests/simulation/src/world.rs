@@ -104,6 +104,11 @@ impl<'p> World<'p> {
                 self.queue.push(at, What::Snapshot { fault });
             }
         }
+        if let Some(within) = self.plan.settings.inspect_within {
+            for client in 0..self.clients.len() {
+                self.queue.push(nanos(within), What::Inspect { client });
+            }
+        }
         if let Ending::Quiet { after } = self.plan.ending {
             self.queue.push(nanos(after), What::Quiet);
         }
@@ -173,10 +178,12 @@ impl<'p> World<'p> {
                 self.servers[node].hear(replica, offset);
                 return self.answer_waiting(node);
             }
+            What::Inspect { client } => return self.inspect(client),
             What::Operation { operation } => {
                 return self.ask(self.operations[operation], false);
             }
             What::Poll { client } => return self.poll_and_work(client),
+            What::Probed { connection, .. } => return self.probed(connection),
             What::Quiet => return self.calm_down(),
             What::Replicate { node, replica, .. } => self.reach_replica(node, replica),
             What::Repeat { repeat } => return self.execute_again(repeat),
@@ -228,6 +235,29 @@ impl<'p> World<'p> {
         let now = participant.clock.read(self.now);
         if let Some(core) = &mut participant.core {
             core.handle_disconnected(now, conn, "broken");
+        }
+        self.settle(client)
+    }
+
+    /// A client opens a second connection to the node of a silent one.
+    fn probe(&mut self, client: usize, conn: Conn) {
+        let current = self.clients[client].peer(conn.node()).current;
+        if let Some((delay, connection)) = self.plan.settings.probe_delay.zip(current) {
+            let at = self.now + nanos(delay);
+            self.queue.push(at, What::Probed { client, connection });
+        }
+    }
+
+    fn probed(&mut self, connection: usize) -> Checked {
+        let it = &self.connections[connection];
+        let (client, conn, server) = (it.client, it.conn, &self.servers[it.node]);
+        if it.end == End::Closed || server.down_by.is_some() || server.paused_until > self.now {
+            return Ok(());
+        }
+        let now = self.clients[client].clock.read(self.now);
+        self.tally.probes += 1;
+        if let Some(core) = self.core(client) {
+            core.handle_probed(now, conn);
         }
         self.settle(client)
     }
@@ -294,8 +324,7 @@ impl<'p> World<'p> {
                 Output::Connect(conn) => self.connect(client, conn),
                 Output::Disconnect(conn) => self.hang_up(client, conn.node()),
                 Output::Event(event) => self.tell(client, &event)?,
-                // an adapter may ignore this: a silent connection ends at its timeout anyway
-                Output::Probe(_) => {}
+                Output::Probe(conn) => self.probe(client, conn),
                 Output::Write(conn) => written.push((conn, self.take_output(client, conn))),
                 Output::Sleep(until) => {
                     next = until;
@@ -378,10 +407,14 @@ pub(super) enum What {
         life: usize,
         offset: Offset,
     },
+    /// A client asks who holds a lock.
+    Inspect { client: usize },
     /// An operation begins, by its number in [`World::operations`].
     Operation { operation: usize },
     /// A busy client has handled everything that happened at this time.
     Poll { client: usize },
+    /// A client gets the answer to the probe for this connection, if the node runs.
+    Probed { client: usize, connection: usize },
     /// The faults are over, and clients must be able to lock every key again.
     Quiet,
     /// A node gets a command for the second time, by the number of the copy.
@@ -594,9 +627,10 @@ impl World<'_> {
                 server.timer = server.timer.max(server.paused_until);
                 server.timer
             }
-            What::Close { client, .. } | What::Writable { client, .. } => {
-                self.clients[client].paused_until
-            }
+            What::Close { client, .. }
+            | What::Inspect { client }
+            | What::Probed { client, .. }
+            | What::Writable { client, .. } => self.clients[client].paused_until,
             What::Fault { .. }
             | What::Poll { .. }
             | What::Quiet

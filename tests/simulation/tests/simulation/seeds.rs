@@ -220,6 +220,41 @@ fn i18_operators_turn_eviction_on_and_off() {
     assert_seen(&seen, 1);
 }
 
+/// One of the profiles that combine the others.
+fn combined(seed: u64) -> Plan {
+    let profiles = [
+        Profile::Crowded,
+        Profile::Mixed,
+        Profile::Mixed,
+        Profile::Tickets,
+    ];
+    let profile = Rng::with_seed(seed.rotate_left(56)).choice(profiles);
+    profile.unwrap().plan(seed)
+}
+
+#[test]
+fn i18_inspections_find_the_holder() {
+    let sum = sweep(seeds(1_200_000, SEEDS), |seed| {
+        let mut plan = combined(seed);
+        plan.settings.inspect_within = Some(Duration::from_millis(200));
+        // otherwise the end of a silent connection would always come first
+        plan.settings.timing.round_timeout = Duration::from_millis(500);
+        plan
+    });
+    assert_seen(&[("inspected while held", sum.inspected_held)], 1);
+}
+
+/// Clients replace silent connections early, while commands are still on their way.
+#[test]
+fn i18_clients_probe_silent_nodes() {
+    let sum = sweep(seeds(1_300_000, SEEDS), |seed| {
+        let mut plan = combined(seed);
+        plan.settings.probe_delay = Some(Duration::from_millis(seed % 50));
+        plan
+    });
+    assert_seen(&[("probes answered", sum.probes)], 1);
+}
+
 /// Connections break all the time. No keys are left, and no reply is taken for the reply to another command.
 #[test]
 fn i18_connections_break_all_the_time() {
