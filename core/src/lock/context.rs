@@ -82,8 +82,9 @@ pub(crate) struct Validity {
 impl Context {
     pub(crate) fn new(config: Arc<Config>, now: Instant) -> Result<Self, ConfigError> {
         let needed = config.votes_needed()?;
-        // the client reads each clock at least every `ping_after`, and a deadline is at most `round_timeout` ahead
-        let (ping_after, round) = (config.timing.ping_after, config.timing.round_timeout);
+        // the client reads each clock at least every `ping_after`, and a deadline is at most one round ahead
+        let ping_after = config.timing.ping_after;
+        let round = (config.max_ttl.as_duration() / 2).min(config.timing.round_timeout);
         Ok(Self {
             now,
             clock_went_back: None,

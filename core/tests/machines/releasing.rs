@@ -1,6 +1,7 @@
 //! Tests releases, and handovers to another waiter or client.
 
 use core::assert_matches;
+use core::time::Duration;
 
 use bytes::BytesMut;
 use quorlock_core::commands::{Instruction, Operation, ServerInfo};
@@ -1827,7 +1828,18 @@ fn cannot_kill() -> ServerInfo {
 
 #[test]
 fn where_kill_is_forbidden_an_acquire_has_a_deadline_in_the_servers_clock() {
-    let mut world = guarded(1, RestartCheck::Off);
+    repeats_the_release_after_the_deadline(guarded(1, RestartCheck::Off));
+}
+
+/// No round takes more than half of the longest lease, so the client allows only for the drift over that time.
+#[test]
+fn a_round_timeout_without_a_limit_does_not_delay_the_repeated_release() {
+    let mut config = config(1);
+    (config.timing.round_timeout, config.max_ttl) = (Duration::MAX, Ttl::from_millis(10_000));
+    repeats_the_release_after_the_deadline(World::unconnected(&config));
+}
+
+fn repeats_the_release_after_the_deadline(mut world: World) {
     let facts = ServerInfo {
         can_kill: false,
         clock: Some(clock(&world, 0)),
