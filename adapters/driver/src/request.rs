@@ -1,6 +1,7 @@
 //! Requests for locks.
 
 use core::future::{Future, poll_fn};
+use core::mem::DropGuard;
 use core::task::Poll;
 use core::time::Duration;
 use std::sync::Arc;
@@ -159,40 +160,46 @@ impl Request {
 
     /// Acquires the lock. `wait` takes the current time and returns how long to try.
     async fn wait(&self, wait: impl FnOnce(Instant) -> Wait) -> Result<Guard, AcquireError> {
-        let mut pending = self.start(wait)?;
-        let span = log::acquire_span(&pending.state.keys);
-        let outcome = pending.outcome().await;
+        let (state, requested) = self.start(wait)?;
+        // dropping this future cancels the acquisition
+        let pending = DropGuard::new(&*state, |state| self.handle.state.cancel(state));
+        let span = log::acquire_span(&state.keys);
+        let outcome = self.outcome(&state).await;
         self.handle.state.relay.wake_all();
         let now = self.handle.state.now();
-        let lost = pending.state.read(|progress| progress.lost(now));
+        let lost = state.read(|progress| progress.lost(now));
         let result = match (outcome, lost) {
             (Outcome::Granted(acquired), None) => {
                 span.record("token", acquired.token.map(FencingToken::get));
                 span.record("rounds", acquired.rounds);
-                pending.wanted = false;
-                let (handle, state) = (Arc::clone(&self.handle), Arc::clone(&pending.state));
+                DropGuard::dismiss(pending);
+                let (handle, state) = (Arc::clone(&self.handle), Arc::clone(&state));
                 Ok(Guard::new(handle, state, &acquired))
             }
             (Outcome::Invalid(fault), _) => {
-                pending.wanted = false;
-                Err(invalid(&pending.state.keys, fault))
+                DropGuard::dismiss(pending);
+                Err(invalid(&state.keys, fault))
             }
             (Outcome::Refused(failed), _) => {
-                pending.wanted = false;
-                Err(pending.refused(failed, now.duration_since(pending.requested)))
+                DropGuard::dismiss(pending);
+                Err(self.refused(&state.keys, failed, now.duration_since(requested)))
             }
             (_, None | Some(LostCause::Abandoned | LostCause::Closed | LostCause::Released)) => {
                 Err(AcquireError::Closed)
             }
             (_, Some(_)) => {
-                let keys = pending.state.keys.clone();
+                let keys = state.keys.clone();
                 Err(AcquireError::Expired { keys })
             }
         };
         result.inspect_err(|error| span.record("error", display(error)))
     }
 
-    fn start(&self, wait: impl FnOnce(Instant) -> Wait) -> Result<PendingLock<'_>, AcquireError> {
+    /// Submits the request. Returns the state of the new lock, and the time of the request.
+    fn start(
+        &self,
+        wait: impl FnOnce(Instant) -> Wait,
+    ) -> Result<(Arc<LockState>, Instant), AcquireError> {
         let keys = self.keys()?;
         let ttl = Ttl::new(self.ttl).map_err(|fault| invalid(keys, fault.into()))?;
         let client = &self.handle.state;
@@ -207,42 +214,17 @@ impl Request {
         };
         let state = Arc::new(LockState::new(keys.clone(), ttl));
         client.submit(Submission::Acquire(request, Arc::clone(&state)));
-        Ok(PendingLock {
-            request: self,
-            state,
-            requested,
-            wanted: true,
-        })
+        Ok((state, requested))
     }
-}
 
-/// The error for a request that can't start.
-pub(crate) fn invalid(keys: &Keys, fault: RequestError) -> AcquireError {
-    if fault == RequestError::Closed {
-        return AcquireError::Closed;
-    }
-    let keys = keys.clone();
-    AcquireError::BadRequest { keys, fault }
-}
-
-/// An acquisition that has not ended yet. Dropping it cancels it.
-struct PendingLock<'a> {
-    request: &'a Request,
-    state: Arc<LockState>,
-    requested: Instant,
-    /// There is no guard and no error yet.
-    wanted: bool,
-}
-
-impl PendingLock<'_> {
     /// Waits for the result. Logs a warning if another guard of this client holds the lock for long: the task may be waiting for
     /// itself.
-    async fn outcome(&self) -> Outcome {
-        let client = &self.request.handle.state;
+    async fn outcome(&self, state: &LockState) -> Outcome {
+        let client = &self.handle.state;
         let mut alarm = Alarm::default();
         let mut warn_at = None;
         poll_fn(|cx| {
-            while let Poll::Ready(outcome) = client.outcomes.poll(&self.state, cx) {
+            while let Poll::Ready(outcome) = client.outcomes.poll(state, cx) {
                 let Outcome::MayBeHeldHere = outcome else {
                     return Poll::Ready(outcome);
                 };
@@ -253,8 +235,8 @@ impl PendingLock<'_> {
             {
                 warn_at = None;
                 let now = client.now();
-                if client.lock().must_warn_of_own_lock(now, &self.state.keys) {
-                    log::own_lock(&self.state.keys);
+                if client.lock().must_warn_of_own_lock(now, &state.keys) {
+                    log::own_lock(&state.keys);
                 }
             }
             Poll::Pending
@@ -262,9 +244,9 @@ impl PendingLock<'_> {
         .await
     }
 
-    fn refused(&self, failed: AcquireFailed, waited: Duration) -> AcquireError {
-        let mut refusal = self.request.refusal_of(&self.state.keys, waited);
-        refusal.problems = named(&self.request.handle.state.names(), failed.problems).into();
+    fn refused(&self, keys: &Keys, failed: AcquireFailed, waited: Duration) -> AcquireError {
+        let mut refusal = self.refusal_of(keys, waited);
+        refusal.problems = named(&self.handle.state.names(), failed.problems).into();
         match failed.reason {
             AcquireFailure::Closed => AcquireError::Closed,
             AcquireFailure::Contended { free_in } => AcquireError::Contended { free_in, refusal },
@@ -275,10 +257,11 @@ impl PendingLock<'_> {
     }
 }
 
-impl Drop for PendingLock<'_> {
-    fn drop(&mut self) {
-        if self.wanted {
-            self.request.handle.state.cancel(&self.state);
-        }
+/// The error for a request that can't start.
+pub(crate) fn invalid(keys: &Keys, fault: RequestError) -> AcquireError {
+    if fault == RequestError::Closed {
+        return AcquireError::Closed;
     }
+    let keys = keys.clone();
+    AcquireError::BadRequest { keys, fault }
 }

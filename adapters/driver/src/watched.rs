@@ -1,8 +1,9 @@
 //! How threads share a value: mutexes, and values that futures can wait on.
 
+use core::fmt;
 use core::future::{Future, poll_fn};
+use core::mem::{self, DropGuard};
 use core::task::{Context, Poll, Waker};
-use core::{fmt, mem};
 use std::panic::catch_unwind;
 use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 
@@ -99,11 +100,9 @@ impl<S> Watched<S> {
         &self,
         mut check: impl FnMut(&S) -> Option<T>,
     ) -> impl Future<Output = T> {
-        let mut waiter = Registered {
-            watched: self,
-            entry: None,
-        };
-        poll_fn(move |cx| waiter.poll(cx, &mut check))
+        // dropping the future removes its waker
+        let mut entry = DropGuard::new(None, |entry| self.forget(entry));
+        poll_fn(move |cx| self.poll(cx, &mut entry, &mut check))
     }
 
     /// Returns the value of `check`, or stores the waker until the next change. `entry` names this waker, and is `None` at first.
@@ -154,24 +153,6 @@ impl<S: fmt::Debug> fmt::Debug for Watched<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // the writer may block, so it must not run under the mutex
         f.write_str(&self.read(|value| format!("{value:?}")))
-    }
-}
-
-/// A future's entry among the wakers. Dropping this removes the entry.
-struct Registered<'a, S> {
-    watched: &'a Watched<S>,
-    entry: Option<u64>,
-}
-
-impl<S> Registered<'_, S> {
-    fn poll<T>(&mut self, cx: &Context<'_>, check: impl FnOnce(&S) -> Option<T>) -> Poll<T> {
-        self.watched.poll(cx, &mut self.entry, check)
-    }
-}
-
-impl<S> Drop for Registered<'_, S> {
-    fn drop(&mut self) {
-        self.watched.forget(self.entry);
     }
 }
 
