@@ -197,7 +197,7 @@ impl Builder {
         F: Fn() -> A + Send + Sync + 'static,
         A: Future<Output = io::Result<Login>> + Send + 'static,
     {
-        self.provider = Some(Provider::new(ask));
+        self.provider = Some(Provider(Arc::new(move || Box::pin(ask()))));
         self
     }
 

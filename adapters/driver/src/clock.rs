@@ -61,10 +61,8 @@ impl CoreClock {
             return None;
         }
         let ahead = u64::try_from(locked(&self.suspends).total).unwrap_or(u64::MAX);
-        let (at, ahead) = (
-            Duration::from_nanos(at.as_nanos()),
-            Duration::from_nanos(ahead),
-        );
+        let ahead = Duration::from_nanos(ahead);
+        let at = Duration::from_nanos(at.as_nanos());
         // After a long suspend, the time may be before the origin. Some systems can't count that far back.
         let unshifted = self.monotonic_origin.checked_add(at)?;
         unshifted.checked_sub(ahead).or(Some(self.monotonic_origin))

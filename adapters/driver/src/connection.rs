@@ -1,6 +1,6 @@
 //! The connection to one node: its socket, its buffers and its credentials.
 
-use core::future::{Future, poll_fn};
+use core::future::poll_fn;
 use core::panic::AssertUnwindSafe;
 use core::task::{Context, Poll};
 use core::time::Duration;
@@ -465,17 +465,11 @@ pub struct Login {
 
 /// The function that returns the credentials for each connection.
 #[derive(Clone)]
-pub(crate) struct Provider(Arc<dyn Fn() -> BoxFuture<'static, io::Result<Login>> + Send + Sync>);
+pub(crate) struct Provider(
+    pub(crate) Arc<dyn Fn() -> BoxFuture<'static, io::Result<Login>> + Send + Sync>,
+);
 
 impl Provider {
-    pub(crate) fn new<F, A>(ask: F) -> Self
-    where
-        F: Fn() -> A + Send + Sync + 'static,
-        A: Future<Output = io::Result<Login>> + Send + 'static,
-    {
-        Self(Arc::new(move || Box::pin(ask())))
-    }
-
     /// # Errors
     /// The function has failed. A panic counts as a failure, because it would end the client and all its locks.
     pub(crate) async fn login(&self) -> io::Result<Login> {

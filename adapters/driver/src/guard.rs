@@ -517,11 +517,7 @@ impl fmt::Display for Release {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let answer = |(name, verdict)| format!("{name}: {verdict}");
         let answers = self.nodes().map(answer).collect::<Vec<_>>().join(", ");
-        write!(
-            f,
-            "{} ({answers}{})",
-            self.verdict,
-            error_list(&self.errors)
-        )
+        let errors = error_list(&self.errors);
+        write!(f, "{} ({answers}{errors})", self.verdict)
     }
 }

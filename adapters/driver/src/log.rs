@@ -69,8 +69,10 @@ pub(crate) fn guarded(log: impl FnOnce()) {
     let _panic = catch_unwind(AssertUnwindSafe(log));
 }
 
-pub(crate) fn loss(keys: &Keys, cause: LostCause) {
-    warn!(key = %keys, ?cause, "lock lost");
+pub(crate) fn losses(all: impl IntoIterator<Item = (Keys, LostCause)>) {
+    for (keys, cause) in all {
+        guarded(|| warn!(key = %keys, ?cause, "lock lost"));
+    }
 }
 
 /// A job has succeeded, but its host can't confirm the mark on this node.
@@ -131,7 +133,7 @@ pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) 
             failed = list(it.failed), errors = errors(), "lease not renewed, but the lock is not lost yet"
         ),
         Event::Inspected(it) => debug!(holder = ?it.holder(), "lock inspected"),
-        // the task calls `loss` for it
+        // the task calls `losses` for it
         Event::Lost(_) => {}
         Event::Released(it) => match it.verdict {
             Verdict::Verified => debug!(key = %key(), "lock released"),

@@ -351,9 +351,7 @@ impl ClientState {
         self.connections().clear();
         self.relay.wake_all();
         wake(&mut wakers);
-        for (keys, cause) in losses {
-            log::guarded(|| log::loss(&keys, cause));
-        }
+        log::losses(losses);
         self.changes
             .change(|it| it.closed = it.closed.or(Some(report)));
     }

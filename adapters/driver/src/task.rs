@@ -328,9 +328,7 @@ impl Driver {
             }
         }
         // these come last, because the line about a failed renewal says that the lock is still held
-        for (keys, cause) in effects.losses.drain(..) {
-            log::guarded(|| log::loss(&keys, cause));
-        }
+        log::losses(effects.losses.drain(..));
         effects.events.shrink_to(EVENTS);
     }
 
