@@ -139,13 +139,11 @@ impl Clients {
         report: &Report,
     ) -> Result<Self, Failed> {
         let connect = |group: NodeGroup| {
-            let builder = builder(&args.nodes, &args.votes, secrets, &group.urls)?;
-            let builder = if args.embedded.is_some() {
+            let mut builder = builder(&args.nodes, &args.votes, secrets, &group.urls)?;
+            if args.embedded.is_some() {
                 // an embedded node has not forgotten any lock
-                builder.restart_check(RestartCheck::Off)
-            } else {
-                builder
-            };
+                builder = builder.restart_check(RestartCheck::Off);
+            }
             let mut client = start(builder, &group)?;
             if let Some(shard) = &group.shard {
                 client = client.shard(&**shard);

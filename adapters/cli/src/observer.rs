@@ -272,12 +272,8 @@ impl Observer {
                 ..all.clone()
             });
             let answer = within(self.connect_timeout, alone.primary(&runtime).map(Ok)).await;
-            answer.map_err(|late| {
-                io::Error::new(
-                    io::ErrorKind::TimedOut,
-                    format!("sentinel {sentinel}: {late}"),
-                )
-            })?
+            let named = |late| format!("sentinel {sentinel}: {late}");
+            answer.map_err(|late| io::Error::new(io::ErrorKind::TimedOut, named(late)))?
         };
         let ask_all = async |url: &NodeUrl| match self.secrets.add_to(url.clone()).target() {
             Target::Watched(all) if all.sentinels.len() > 1 => {

@@ -166,12 +166,8 @@ async fn session(
     signals: Signals,
     report: &Report,
 ) -> Result<Exit, Failed> {
-    let mut supervisor = Supervisor::start(signals).map_err(|error| {
-        Failed::system(
-            "the process that watches the command can't be started",
-            error,
-        )
-    })?;
+    let what = "the process that watches the command can't be started";
+    let mut supervisor = Supervisor::start(signals).map_err(|error| Failed::system(what, error))?;
     tokio::select! {
         biased;
         failed = poll_fn(|cx| supervisor.poll_interrupted(cx, keys)) => return Err(failed),
@@ -275,13 +271,8 @@ async fn check_seeds(
     for group in groups {
         let urls = group.nodes()?;
         // each lookup of a name starts a thread, which may outlast the check
-        let mut check = pin!(seeds::check(
-            &args.nodes,
-            secrets,
-            &urls,
-            limit,
-            SILENT_SEED
-        ));
+        let check = seeds::check(&args.nodes, secrets, &urls, limit, SILENT_SEED);
+        let mut check = pin!(check);
         // drops the warnings, because the client reports the nodes that it needs and can't use
         poll_fn(|cx| keep_from_new_threads(|| check.as_mut().poll(cx))).await?;
     }

@@ -65,19 +65,16 @@ pub(crate) async fn watch(args: &LockArgs) -> Result<Exit, Failed> {
     let (client, (sender, receiver)) = (observer.client.clone(), channel(BACKLOG));
     // The reads go on while the output waits for the name of a holder. Otherwise they would miss the next holders.
     tokio::select! {
-        failed = read(&client, &args.key, &sender) => Err(failed),
+        Err(failed) = read(&client, &args.key, &sender) => Err(failed),
         ended = print(args, observer, receiver) => ended,
     }
 }
 
 /// Reads the lock again and again.
-async fn read(client: &Client, key: &Bytes, readings: &Sender<Reading>) -> Failed {
+async fn read(client: &Client, key: &Bytes, readings: &Sender<Reading>) -> Result<!, Failed> {
     loop {
         let began = Instant::now();
-        let status = match client.inspect(key).await {
-            Ok(status) => status,
-            Err(error) => return Failed::usage(error),
-        };
+        let status = client.inspect(key).await.map_err(Failed::usage)?;
         let at = SystemTime::now();
         // this fails only after `print` has ended
         let _ = readings.send(Reading { status, at }).await;

@@ -137,14 +137,10 @@ pub(super) fn receive_stdin(from: &UnixStream) -> io::Result<OwnedFd> {
         &mut control,
         RecvFlags::empty(),
     )?;
-    let descriptor = control.drain().find_map(|message| {
-        if let RecvAncillaryMessage::ScmRights(mut descriptors) = message {
-            descriptors.next()
-        } else {
-            None
-        }
-    });
-    let descriptor = descriptor.ok_or(io::ErrorKind::UnexpectedEof)?;
+    let Some(RecvAncillaryMessage::ScmRights(mut sent)) = control.drain().next() else {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    };
+    let descriptor = sent.next().ok_or(io::ErrorKind::UnexpectedEof)?;
     fcntl_setfd(&descriptor, FdFlags::CLOEXEC)?;
     Ok(descriptor)
 }

@@ -363,10 +363,8 @@ impl Supervision {
     fn ask_who_got_term(&mut self) {
         let has_time = Moment::now() < self.deadline.kill.before(ASK_BEFORE);
         if has_time
-            && self
-                .witness
-                .as_mut()
-                .is_some_and(|it| it.has_got(Signal::TERM))
+            && let Some(witness) = &mut self.witness
+            && witness.has_got(Signal::TERM)
         {
             self.terminated = self.tree.steps();
             self.expects_term = true;
@@ -448,15 +446,10 @@ impl Supervision {
                 self.pause = (self.pause * 5 / 4).min(Duration::from_millis(100));
             }
         }
-        match self.announce {
-            Some(at) if now >= at => {
-                self.announce = None;
-                self.tell_left_running(&self.left_running());
-                next
-            }
-            Some(at) => next.min(at),
-            None => next,
+        if self.announce.take_if(|at| now >= *at).is_some() {
+            self.tell_left_running(&self.left_running());
         }
+        self.announce.map_or(next, |at| next.min(at))
     }
 
     /// Reads and handles the new orders.
