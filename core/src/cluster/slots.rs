@@ -103,10 +103,7 @@ impl SlotMap {
 
     /// The primary of a slot; `None` if it has none or the primary is not known.
     pub(crate) fn primary(&self, slot: HashSlot) -> Option<NodeId> {
-        self.primaries
-            .get(usize::from(slot.number()))
-            .copied()
-            .flatten()
+        *self.primaries.get(usize::from(slot.number()))?
     }
 
     /// The voters of a key. If the primary of its slot is not known, this is one of the `usable` nodes, which will name
@@ -114,7 +111,7 @@ impl SlotMap {
     pub(crate) fn group(&self, key: &[u8], usable: NodeSet, all: NodeSet) -> Group {
         let guess = || usable.iter().next();
         let voter = self.primary(HashSlot::of(key)).or_else(guess);
-        Group::new(voter.map_or(all, |node| NodeSet::from_iter([node])), 1)
+        Group::new(voter.map_or(all, NodeSet::from), 1)
     }
 
     /// Assigns the slots from `first` to `last`, including both, to a node.

@@ -93,13 +93,9 @@ fn node(entry: Value<'_>) -> Option<Announced<'_>> {
         (host == Value::Null).then_some("")?
     };
     let port = u16::try_from(integer(parts.next()?)?).ok()?;
-    let id = parts
-        .next()
-        .and_then(|id| id.as_bytes())
-        .unwrap_or_default();
-    let ip = parts
-        .next()
-        .and_then(|it| it.as_pairs()?.get("ip")?.as_str());
+    let (id, details) = (parts.next(), parts.next());
+    let id = id.and_then(|it| it.as_bytes()).unwrap_or_default();
+    let ip = details.and_then(|it| it.as_pairs()?.get("ip")?.as_str());
     Some(Announced { host, port, id, ip })
 }
 

@@ -1110,10 +1110,8 @@ impl Acquisition {
             State::WaitingForCapacity { .. } => {
                 cx.waiting_rounds.regroup(self.id.index(), group);
             }
-            State::BackingOff(plan) if plan.no_quorum => {
-                if !group.voters.intersection(cx.nodes.eligible).is_empty() {
-                    plan.at = cx.now;
-                }
+            State::BackingOff(plan) if plan.no_quorum && group.suffices_with(cx.nodes.eligible) => {
+                plan.at = cx.now;
             }
             State::Acquiring(_) | State::BackingOff(_) | State::Queued(_) => {}
         }
@@ -1166,7 +1164,8 @@ impl Acquisition {
             }
             // this seed may have left the cluster, and another one will name the primary
             let refusal = self.history().refusals.of(node).map(|it| &it.problem);
-            let is_down = matches!(refusal, Some(Problem::Server(it)) if it.is_cluster_down());
+            let is_down =
+                matches!(refusal, Some(Problem::Server(it)) if it.code() == "CLUSTERDOWN");
             is_down && is_guess && cx.nodes.members.len() > 1
         })
     }

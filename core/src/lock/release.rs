@@ -565,7 +565,7 @@ impl PendingRelease {
         let report_to = self.report_to?;
         let is_waiting = !self.outstanding().is_empty() && now < report_to.waits_until;
         if is_waiting && self.report(NodeSet::EMPTY).unknown.len() >= self.needed {
-            // a quorum may still have our key
+            // a shortcut for the usual case: a quorum may still have our key
             return None;
         }
         let had_key = self.had_key();

@@ -97,11 +97,8 @@ impl Round {
 
     /// Whether this round has met a rival, and would have won the tie-break with a higher token.
     pub(super) fn has_lost_tie_break_by_token(&self) -> bool {
-        let nodes = self
-            .token_too_low
-            .iter()
-            .next()
-            .zip(self.first_rival_node());
+        let first_too_low = self.token_too_low.iter().next();
+        let nodes = first_too_low.zip(self.first_rival_node());
         nodes.is_some_and(|(free, taken)| free < taken)
     }
 

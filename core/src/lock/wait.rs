@@ -112,11 +112,9 @@ impl Acquisition {
             let margin = expiry_margin(cx);
             if self.can_rely_on_messages(cx, blocked_on) {
                 // the owner may have a shorter lease than we want
-                let (own, seen) = (
-                    self.request.ttl.as_duration(),
-                    &self.history().former_holder,
-                );
-                let lease = seen.lease().map_or(own, |lease| lease.min(own));
+                let own = self.request.ttl.as_duration();
+                let seen = self.history().former_holder.lease();
+                let lease = seen.map_or(own, |lease| lease.min(own));
                 pause = cx.random.jitter(look_around(free_in, lease));
                 // `free_in` may be too long, because it does not count on nodes that the round did not wait for. `until_expiry`
                 // assumes that they are free. Use the shorter time.

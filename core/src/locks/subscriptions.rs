@@ -185,10 +185,8 @@ impl KeyQueues {
     /// How long an unused subscription stays. Above half of the limit, that time falls toward zero. Otherwise unused subscriptions
     /// would fill the limit, and new waiters would have to poll.
     pub(super) fn idle_time(&self, cx: &Context) -> Duration {
-        let (longest, limit) = (
-            cx.config.timing.idle_subscription,
-            cx.config.limits.channels,
-        );
+        let longest = cx.config.timing.idle_subscription;
+        let limit = cx.config.limits.channels;
         let free = limit.saturating_sub(self.subscribed.len());
         match (u32::try_from(free), u32::try_from(limit / 2)) {
             (Ok(free), Ok(half)) if free < half => longest / half * free,

@@ -46,8 +46,8 @@ impl ServerClock {
         // counted from the origin, so that the fractions of a µs add up if samples come often
         let drift_at = |at: Instant| micros(drift.rate_over(at.duration_since(Instant::ORIGIN)));
         let slack = (drift_at(sample.heard) - drift_at(self.at)).max(0);
-        let low = self.low.saturating_sub(slack);
-        let high = self.high.saturating_add(slack);
+        let mut low = self.low.saturating_sub(slack);
+        let mut high = self.high.saturating_add(slack);
         let ahead = u64::try_from(new.low.saturating_sub(high)).unwrap_or(0);
         let ahead = Duration::from_micros(ahead);
         if ahead > drift.margin {
@@ -59,16 +59,11 @@ impl ServerClock {
             let behind = Duration::from_micros(high.abs_diff(new.low));
             return Some(ClockJump::Back(behind));
         }
-        if !ahead.is_zero() {
-            // keep the old bounds after a step within the margin, so that many small steps add up to a jump
-            *self = Self { low, high, ..new };
-            return None;
+        // keep the old bounds after a step within the margin, so that many small steps add up to a jump
+        if ahead.is_zero() {
+            (low, high) = (low.max(new.low), high.min(new.high));
         }
-        *self = Self {
-            low: new.low.max(low),
-            high: new.high.min(high),
-            ..new
-        };
+        *self = Self { low, high, ..new };
         None
     }
 

@@ -448,17 +448,16 @@ impl Nodes {
 
     /// The nodes of this set whose clocks must be read, because the last reading is too old.
     pub(crate) fn clocks_to_read(&mut self, now: Instant, nodes: NodeSet) -> NodeSet {
-        let is_due = |node: &NodeId| {
-            let entry = self.entries.get_mut(node.index());
-            entry.is_some_and(|entry| {
-                let is_due = now >= entry.read_clock_at;
-                if is_due {
-                    entry.read_clock_at = now + CLOCK_AGE;
-                }
-                is_due
-            })
-        };
-        nodes.iter().filter(is_due).collect()
+        let mut due = NodeSet::EMPTY;
+        for node in nodes {
+            if let Some(entry) = self.entries.get_mut(node.index())
+                && now >= entry.read_clock_at
+            {
+                entry.read_clock_at = now + CLOCK_AGE;
+                due.insert(node);
+            }
+        }
+        due
     }
 
     /// The error of the server, if the node answered its last renewal or release with one.

@@ -339,11 +339,8 @@ impl Command {
 
     /// Appends the command in RESP, for a node with these options. The files of the scripts describe their keys and arguments.
     pub fn encode(&self, node: &NodeOptions, out: &mut BytesMut) {
-        let (key, count, sharded) = (
-            self.keys.first(),
-            self.keys.len(),
-            usize::from(node.in_cluster),
-        );
+        let (key, count) = (self.keys.first(), self.keys.len());
+        let sharded = usize::from(node.in_cluster);
         match &self.instruction {
             Instruction::Acquire(claim)
             | Instruction::HandOver { to: claim, .. }

@@ -203,7 +203,7 @@ impl TimedAnswer {
             return read_result(operation, reply).ok_or(UnexpectedReply { operation });
         };
         // a renewal reads only the keys of its lock, so other data has replaced one of them
-        let answer = if operation == Operation::Extend && error.is_wrong_type() {
+        let answer = if operation == Operation::Extend && error.code() == "WRONGTYPE" {
             Answer::Extend(Ok(ExtendReply::Missing))
         } else {
             Answer::none(operation, CommandError::Refused(error))

@@ -115,21 +115,11 @@ impl ServerError {
         matches!(self.code(), "BUSY" | "LOADING" | "MASTERDOWN" | "READONLY")
     }
 
-    /// Whether a node of a cluster knows no primary for the slot, or for some other slot.
-    pub(crate) fn is_cluster_down(&self) -> bool {
-        self.code() == "CLUSTERDOWN"
-    }
-
     /// Whether the server lacks the command: it is too old, is no Redis server, or the command was renamed.
     #[must_use]
     pub fn lacks_command(&self) -> bool {
         let message = &self.message;
         message.starts_with("ERR unknown command") || message.starts_with("ERR Unknown command")
-    }
-
-    /// Whether a key has another type than the command needs.
-    pub(crate) fn is_wrong_type(&self) -> bool {
-        self.code() == "WRONGTYPE"
     }
 
     /// Whether the node has certainly set none of these keys. An unknown error may come from the middle of a script, or from a proxy
