@@ -29,7 +29,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         };
         let writes = guard.lost_within(hold).is_none();
         if writes {
-            fs::write(&file, format!("{}\n", number + 1))?;
+            // a crash must not leave an empty file
+            let new = format!("{file}.{}", guard.owner());
+            fs::write(&new, format!("{}\n", number + 1))?;
+            fs::rename(new, &file)?;
             done += 1;
         } else {
             let left = guard.valid_until();

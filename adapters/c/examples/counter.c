@@ -116,10 +116,13 @@ static long load(const char *path) {
     return number;
 }
 
+/* Replaces the file, because a crash must not leave an empty one. */
 static void store(const char *path, long number) {
-    FILE *file = fopen(path, "w");
-    if (!file || fprintf(file, "%ld\n", number) < 0 || fclose(file))
+    char *new = NULL;
+    FILE *file = asprintf(&new, "%s.%ld", path, (long)getpid()) < 0 ? NULL : fopen(new, "w");
+    if (!file || fprintf(file, "%ld\n", number) < 0 || fclose(file) || rename(new, path))
         fail(path, strerror(errno));
+    free(new);
 }
 
 /* Asks for the lock. Exits if the client refuses the request, because the loop would then wait forever. */

@@ -47,7 +47,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
         };
         let writes = guard.run(tokio::time::sleep(hold)).await.is_ok();
         if writes {
-            fs::write(&file, format!("{}\n", number + 1))?;
+            // a crash must not leave an empty file
+            let new = format!("{file}.{}", guard.owner());
+            fs::write(&new, format!("{}\n", number + 1))?;
+            fs::rename(new, &file)?;
             done += 1;
         } else {
             let left = guard

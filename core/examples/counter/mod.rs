@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::{env, fs, io};
 
 use quorlock_clock::Clock;
-use quorlock_core::event::{Acquired, Verdict};
+use quorlock_core::event::Verdict;
 use quorlock_core::{
     AcquireRequest, ClientId, Config, CoreClient, Event, Instant, LockId, NodeConfig, Ttl, Wait,
 };
@@ -89,9 +89,7 @@ impl Work {
                 ..AcquireRequest::new(key.clone(), self.lease)
             };
             order(Order::Acquire(request));
-            let Acquired {
-                lock, valid_until, ..
-            } = loop {
+            let acquired = loop {
                 match events.recv()? {
                     Event::Acquired(acquired) => break acquired,
                     Event::AcquireFailed(failed) => return Err(format!("{failed:?}").into()),
@@ -102,13 +100,16 @@ impl Work {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
                 text => text?.trim().parse()?,
             };
-            let writes = self.is_held(clock, valid_until, events)?;
+            let writes = self.is_held(clock, acquired.valid_until, events)?;
             if writes {
-                fs::write(&self.file, format!("{}\n", number + 1))?;
+                // a crash must not leave an empty file
+                let new = self.file.with_added_extension(acquired.owner.to_string());
+                fs::write(&new, format!("{}\n", number + 1))?;
+                fs::rename(new, &self.file)?;
                 done += 1;
             }
             let asked = clock.now();
-            order(Order::Release(lock));
+            order(Order::Release(acquired.lock));
             let verdict = loop {
                 if let Event::Released(released) = events.recv()? {
                     break released.verdict;

@@ -12,6 +12,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
@@ -363,6 +364,19 @@ fn fails_if_the_file_can_not_be_used(program: &Path) {
     assert_eq!(fs::read_to_string(damaged).unwrap(), "seven");
 }
 
+/// A write fails or ends the process. The file must still have the old number.
+fn keeps_the_number_if_a_write_fails(program: &Path) {
+    let directory = tempfile::tempdir().unwrap();
+    let (file, servers) = (directory.path().join("counter"), servers(1));
+    fs::write(&file, "7\n").unwrap();
+    let mut limited = Command::new("sh");
+    limited.args(["-c", "ulimit -c 0; ulimit -f 0; exec \"$@\"", "sh"]);
+    limited.args([program, &file]).args(["1", "0", "1000"]);
+    let output = limited.args(addresses(&servers)).output().unwrap();
+    assert_eq!(output.status.signal(), Some(Signal::XFSZ.as_raw()));
+    assert_eq!(fs::read_to_string(file).unwrap(), "7\n");
+}
+
 /// The round trip to the nodes takes 60 ms.
 fn releases_in_one_round_trip(program: &Path) {
     let directory = tempfile::tempdir().unwrap();
@@ -420,6 +434,11 @@ macro_rules! examples {
             #[test]
             fn fails_if_the_file_can_not_be_used() {
                 super::fails_if_the_file_can_not_be_used(&$program);
+            }
+
+            #[test]
+            fn keeps_the_number_if_a_write_fails() {
+                super::keeps_the_number_if_a_write_fails(&$program);
             }
 
             #[test]
