@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::thread;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use nix::sys::signal::{SIGTTOU, SIGXFSZ};
+use nix::sys::signal::{SIGTTOU, SIGXFSZ, SigSet};
 use quorlock_groups::{MultiGuard, Part};
 use quorlock_tokio::{
     FencingToken, Guard, Keys, LostCause, NodeStatus, NodeVerdict, Problem, Release, Verdict,
@@ -473,9 +473,15 @@ fn write_all(queue: &Receiver<Message>, mut out: impl Write) {
     }
 }
 
+/// Stdout, for this thread. A write beyond `ulimit -f` then fails, instead of ending the process without a message.
+pub(crate) fn stdout() -> io::Stdout {
+    let _ = SigSet::from(SIGXFSZ).thread_block();
+    io::stdout()
+}
+
 /// Prints the lines of a command to stdout. Returns its exit status.
 pub(crate) fn answer((lines, exit): (Vec<Line>, Exit), as_json: bool) -> Result<Exit, Failed> {
-    let mut out = io::stdout().lock();
+    let mut out = stdout().lock();
     let printed = lines.iter().try_for_each(|line| {
         let text = if as_json {
             line.fields.to_string()

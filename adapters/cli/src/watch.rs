@@ -17,7 +17,7 @@ use crate::args::LockArgs;
 use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
 use crate::observer::{Holding, Observer, why_unknown};
-use crate::report::{Fields, printable, unix_millis, written};
+use crate::report::{Fields, printable, stdout, unix_millis, written};
 
 /// The time from the start of one request to the start of the next one.
 const PERIOD: Duration = Duration::from_millis(250);
@@ -88,7 +88,7 @@ async fn print(
     mut observer: Observer,
     mut receiver: Receiver<Reading>,
 ) -> Result<Exit, Failed> {
-    let (mut out, mut readings) = (io::stdout(), Vec::new());
+    let (mut out, mut readings) = (stdout(), Vec::new());
     let mut printed = Printed {
         is_live: out.is_terminal() && !args.ask.json,
         ..Printed::default()

@@ -141,6 +141,21 @@ fn a_log_that_may_not_grow_does_not_end_the_command() {
 }
 
 #[test]
+fn an_output_file_that_may_not_grow_is_reported() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(1), Marks::new());
+    let script = format!(
+        "ulimit -f 0; exec \"$@\" >'{}'",
+        marks.path("out").display()
+    );
+    for action in ["status", "watch"] {
+        let quorlock = quorlock_on(action, &fleet.urls(), &["key"]);
+        let outcome = outcome(through(&["sh", "-c", &script, "sh"], &quorlock));
+        assert_eq!(outcome.code(), 71, "{action}");
+    }
+}
+
+#[test]
 fn a_bad_argument_can_not_control_the_terminal() {
     let mut command = run_on(&[], &["--ticket", "\x1b]0;title\x07", "true"]);
     // as in a terminal
