@@ -167,6 +167,10 @@ fn a_damaged_or_misplaced_ticket_is_refused_and_not_shown() {
         let stderr = refuses(&[], &arguments, 64, &[error]);
         assert!(!stderr.contains(&owner), "{stderr}");
     }
+    // after `--`, a program may have the name of the key; then only the nodes refuse this ticket
+    let arguments = ["--embedded=1", "--ticket", &whole, "--", "Key", "--", "x"];
+    let ran = outcome(run_on(&[], &arguments));
+    assert_ne!(ran.code(), 64, "{}", ran.stderr);
 }
 
 #[test]
