@@ -321,7 +321,7 @@ impl Refusal {
         }
         let advice = match self.needed_quarantine().map(ends_in) {
             Some(Some(left)) if self.had_ticket => {
-                format!("try again in {left:.1?}, unless the ticket has ended by then")
+                format!("if the ticket lasts that long, try again in {left:.1?}")
             }
             Some(Some(left)) => format!("try again in {left:.1?}"),
             Some(None) => "check the clocks of the servers".to_owned(),
@@ -435,7 +435,7 @@ mod tests {
         for (problem, words) in [
             (
                 Problem::Quarantined(Quarantine { cause, left }),
-                "9.0s, unless the ticket has ended by then",
+                "if the ticket lasts that long, try again in 9.0s",
             ),
             (Problem::TokenTooHigh, "the ticket is damaged"),
         ] {
