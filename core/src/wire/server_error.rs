@@ -126,7 +126,8 @@ impl ServerError {
     /// that has passed the command on. And a script may set one key, and then find that the user may not write the next one.
     pub(crate) fn precedes_write(&self, keys: &Keys) -> bool {
         self.kind == ErrorKind::Permanent && !keys.are_several()
-            || matches!(self.code(), "BUSY" | "CLUSTERDOWN" | "LOADING" | "TRYAGAIN")
+            || self.is_unavailable()
+            || matches!(self.code(), "CLUSTERDOWN" | "TRYAGAIN")
     }
 
     /// Whether no table has this error. It may come from a proxy that has passed the command on.

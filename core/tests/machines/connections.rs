@@ -991,6 +991,22 @@ fn close_ends_open_connections_and_opens_none() {
     }
 }
 
+/// The node has not set the key, and would refuse the connection that a release needs.
+#[test]
+fn a_lock_that_a_replica_has_refused_does_not_delay_closing() {
+    for error in ["READONLY", "MASTERDOWN"] {
+        let mut wire = Wire::ready(config(1));
+        wire.client
+            .acquire(wire.now, World::request(Wait::Try))
+            .unwrap();
+        wire.sent();
+        wire.receive(&format!("-{error}\r\n"));
+        wire.client.close(wire.now, at(2_000));
+        let closed = wire.events().pop();
+        assert_matches!(closed, Some(Event::Closed(it)) if it.unconfirmed.is_empty());
+    }
+}
+
 /// The address may belong to another server now. Until it does, the pauses grow.
 #[test]
 fn a_node_that_became_a_replica_is_connected_anew() {
