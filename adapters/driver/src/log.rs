@@ -128,10 +128,18 @@ pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) 
         Event::ExtendFailed(it) if it.in_a_row > 1 => {
             debug!(key = %key(), failed = list(it.failed), errors = errors(), "lease still not renewed");
         }
-        Event::ExtendFailed(it) => warn!(
-            key = %key(), missing = list(it.missing), held_by_other = list(it.held_by_other),
-            failed = list(it.failed), errors = errors(), "lease not renewed, but the lock is not lost yet"
-        ),
+        Event::ExtendFailed(it) => {
+            let is_held = state.is_some_and(|it| it.read(|progress| progress.ended.is_none()));
+            let rest = if is_held {
+                ", but the lock is not lost yet"
+            } else {
+                ""
+            };
+            warn!(
+                key = %key(), missing = list(it.missing), held_by_other = list(it.held_by_other),
+                failed = list(it.failed), errors = errors(), "lease not renewed{rest}"
+            );
+        }
         Event::Inspected(it) => debug!(holder = ?it.holder(), "lock inspected"),
         // the task calls `losses` for it
         Event::Lost(_) => {}

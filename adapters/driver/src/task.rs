@@ -327,7 +327,7 @@ impl Driver {
                 self.client.changes.change(|it| it.nodes += 1);
             }
         }
-        // these come last, because the line about a failed renewal says that the lock is still held
+        // these come last, because a failed renewal may have caused them
         log::losses(effects.losses.drain(..));
         effects.events.shrink_to(EVENTS);
     }

@@ -113,7 +113,7 @@ fn many_waiters_for_a_guard_of_their_own_client_cause_one_warning() {
     }
 }
 
-/// The line about the renewal says that the lock is still held.
+/// The line about the renewal names the nodes, and must not say that the lock is still held.
 #[test]
 fn the_loss_of_a_lock_comes_after_its_failed_renewal() {
     let fleet = Fleet::start(1);
@@ -123,8 +123,7 @@ fn the_loss_of_a_lock_comes_after_its_failed_renewal() {
     block_on(guard.lost());
     let lines = || lines_with(&["WARN", "`deleted`"]);
     wait_until("two warnings", || lines().len() == 2);
-    let words = "lease not renewed, but the lock is not lost yet";
-    assert!(lines()[0].contains(words), "{:?}", lines());
+    assert!(lines()[0].contains("not renewed key="), "{:?}", lines());
 }
 
 /// The old credentials still work, so nothing else would warn the operator before they expire.

@@ -173,7 +173,7 @@ fn each_outage_gives_one_warning_about_renewals() {
     let warnings = outcome
         .stderr
         .lines()
-        .filter(|it| it.contains("lease not renewed"));
+        .filter(|it| it.contains("not lost yet"));
     let has_reason: Vec<_> = warnings.map(|it| it.contains("NOREPLICAS")).collect();
     assert_eq!(has_reason, [true, true], "{}", outcome.stderr);
     // the log leaves out the groups of nodes that are empty
