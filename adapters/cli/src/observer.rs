@@ -193,6 +193,12 @@ impl Observer {
     pub(crate) fn holding(&self, status: &LockStatus) -> Holding {
         let client = client_id(status).and_then(|id| self.names.get(&id)?.as_deref());
         let mut holding = Holding::new(&status.holder, client);
+        let mut stored = status.nodes.iter().flat_map(|(_, it)| it);
+        if matches!(status.holder, Holder::Blocked(_))
+            && stored.all(|it| it.owner.is_none() || it.is_mark())
+        {
+            "blocked by the marks of a finished job on some nodes".clone_into(&mut holding.state);
+        }
         holding.fields = holding.fields.with("error", why_unknown(status));
         holding
     }

@@ -368,6 +368,19 @@ fn unlock_says_why_it_leaves_a_key() {
     }
 }
 
+/// A node was added after the job. `run` skips the job, so `status` must not invite an `unlock`.
+#[test]
+fn marks_without_a_quorum_are_named() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(2);
+    let mark = String::from_utf8(Owner::DONE.text().to_vec()).unwrap();
+    for (value, words) in [(&*mark, "a finished job"), ("other", "without a holder")] {
+        Connection::to(&fleet[0]).order(&["SET", "key", value, "PX", "60000"]);
+        let told = status(&fleet.urls(), &["key"]);
+        assert!(told.stdout.contains(words), "{}", told.stdout);
+    }
+}
+
 /// The wait for the owner's round takes longer than `--wait`, and that is no failure.
 #[test]
 fn unlock_gives_the_owner_of_a_blocking_key_the_time_of_a_round() {
