@@ -24,7 +24,7 @@ use crate::token::longest_lag;
 use crate::util::random::Random;
 use crate::util::slab::{Id, Slab};
 use crate::wire::command::{Command, CommandId};
-use crate::wire::reply::{AcquireReply, CommandError, ReleaseReply};
+use crate::wire::reply::{AcquireReply, CommandError, ExtendReply, ReleaseReply};
 use crate::wire::server_error::{ErrorKind, ServerError};
 
 /// The longest head start for other clients, as a multiple of [`Context::round_time`].
@@ -171,6 +171,27 @@ impl Context {
         };
         if counts {
             self.update_warning(node, Some(Warning::Refuses(error.clone())));
+        }
+    }
+
+    /// Notes the error or the missing replicas in the answer to a renewal.
+    pub(crate) fn note_renewal(
+        &mut self,
+        node: NodeId,
+        answer: &Result<ExtendReply, CommandError>,
+    ) {
+        if let &Ok(ExtendReply::TooFewReplicas { got, wanted }) = answer {
+            let error = ServerError::new(b"too few replicas have confirmed the renewal");
+            self.nodes
+                .note_error(node, Some(&CommandError::Refused(error)));
+            return self.update_warning(node, Some(Warning::TooFewReplicas { got, wanted }));
+        }
+        self.nodes.note_error(node, answer.as_ref().err());
+        // a renewal ends no other warning, because a full server can still renew
+        if *answer == Ok(ExtendReply::Extended)
+            && let Some(Warning::TooFewReplicas { .. }) = self.nodes.warning(&self.config, node)
+        {
+            self.update_warning(node, None);
         }
     }
 

@@ -206,7 +206,7 @@ impl Renewal {
             Some(ExtendReply::Extended) => self.renewed.insert(node),
             Some(ExtendReply::HeldByOther(_)) => self.held_by_other.insert(node),
             Some(ExtendReply::Missing) => self.missing.insert(node),
-            Some(ExtendReply::TooFewReplicas) | None => self.failed.insert(node),
+            Some(ExtendReply::TooFewReplicas { .. }) | None => self.failed.insert(node),
         };
     }
 
@@ -575,7 +575,7 @@ impl Lease {
         let reply = answer.as_ref().ok().copied().filter(|_| !is_early);
         match reply {
             // even if too few replicas have the renewal, this node has our key
-            Some(ExtendReply::Extended | ExtendReply::TooFewReplicas) => {
+            Some(ExtendReply::Extended | ExtendReply::TooFewReplicas { .. }) => {
                 self.may_hold.insert(node);
                 upkeep.missing.remove(node);
                 upkeep.returned.remove(node);

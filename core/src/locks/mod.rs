@@ -49,15 +49,12 @@ use crate::token::Fencing;
 use crate::util::slab::{Id, Slab};
 use crate::util::timers::Timers;
 use crate::wire::command::{Command, CommandId, NodeOptions};
-use crate::wire::reply::{AcquireReply, Answer, CommandError, ExtendReply};
-use crate::wire::server_error::{ErrorKind, ServerError};
+use crate::wire::reply::{AcquireReply, Answer, CommandError};
+use crate::wire::server_error::ErrorKind;
 
 /// `now` may go back by this much without consequences: threads may call in a different order from the one in which they read the
 /// clock.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
-
-/// A server reports missing replicas by a number. The client reports them by this error.
-const TOO_FEW_REPLICAS: &[u8] = b"too few replicas have confirmed the renewal";
 
 /// All locks of one client over one group of nodes, for programs with their own Redis client.
 ///
@@ -416,10 +413,7 @@ impl Locks {
             Answer::Set(Ok(true)) if self.cx.config.fencing == Fencing::On => {}
             Answer::Set(answer) => self.on_vote(node, id, RoundAnswer::Set(answer)),
             Answer::Extend(answer) => {
-                let unreplicated = (answer == Ok(ExtendReply::TooFewReplicas))
-                    .then(|| CommandError::Refused(ServerError::new(TOO_FEW_REPLICAS)));
-                let error = unreplicated.as_ref().or(answer.as_ref().err());
-                self.cx.nodes.note_error(node, error);
+                self.cx.note_renewal(node, &answer);
                 self.holding(lock, |lease, cx| {
                     lease.on_renewal_answer(cx, node, id, &answer);
                 });

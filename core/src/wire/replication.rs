@@ -147,7 +147,7 @@ impl Replication {
         {
             *reply = AcquireReply::TooFewReplicas { got, wanted };
         } else if let Answer::Extend(Ok(reply @ ExtendReply::Extended)) = &mut answer {
-            *reply = ExtendReply::TooFewReplicas;
+            *reply = ExtendReply::TooFewReplicas { got, wanted };
         }
         answer
     }

@@ -76,7 +76,12 @@ pub enum ExtendReply {
     /// The key is gone.
     Missing,
     /// The lease was renewed, but fewer replicas got that in time than [`Replication`](crate::Replication) requires.
-    TooFewReplicas,
+    TooFewReplicas {
+        /// The number of replicas that had it.
+        got: u32,
+        /// The number of replicas that must have it.
+        wanted: u32,
+    },
 }
 
 /// The reply of a node to a release.

@@ -239,7 +239,7 @@ fn an_extension_counts_when_the_replica_has_it() {
         wire.receive(&[DONE, count].concat());
         match &wire.events()[..] {
             [Event::Extended(_)] => assert!(extended),
-            [Event::ExtendFailed(failed)] => {
+            [Event::Node(_), Event::ExtendFailed(failed)] => {
                 assert!(!extended);
                 assert_eq!(failed.failed, nodes(&[0]));
                 let error = wire.client.last_error(node(0)).unwrap();
@@ -1000,4 +1000,28 @@ fn missing_replicas_do_not_hide_that_a_node_is_full() {
         [Warning::TooFewReplicas { .. }, Warning::Refuses(_)]
     );
     assert!(are_right, "{warnings:?}");
+}
+
+/// The holder asks for no other lock, so only its renewals can show why it is about to lose this one.
+#[test]
+fn renewals_begin_and_end_the_warning_about_replicas() {
+    let mut world = World::new(1);
+    let lock = world.hold();
+    let mut changes = Vec::new();
+    for step in 1..60 {
+        world.now = at(step * 200);
+        world
+            .set
+            .extend(world.now, lock, Ttl::from_millis(1_000))
+            .unwrap();
+        let renewal = world.command(Operation::Extend);
+        world.answer(0, &renewal, if step < 3 { short() } else { Said::Done });
+        while let Some(event) = world.poll_event() {
+            if let Event::Node(change) = event {
+                changes.push((step * 200, change.warning));
+            }
+        }
+    }
+    let warning = Warning::TooFewReplicas { got: 0, wanted: 1 };
+    assert_eq!(changes, [(200, Some(warning)), (10_400, None)]);
 }

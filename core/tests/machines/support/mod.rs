@@ -146,8 +146,8 @@ impl Said {
                 Answer::Extend(Ok(ExtendReply::HeldByOther(*left)))
             }
             (Operation::Extend, Self::Missing) => Answer::Extend(Ok(ExtendReply::Missing)),
-            (Operation::Extend, Self::TooFewReplicas { .. }) => {
-                Answer::Extend(Ok(ExtendReply::TooFewReplicas))
+            (Operation::Extend, &Self::TooFewReplicas { got, wanted }) => {
+                Answer::Extend(Ok(ExtendReply::TooFewReplicas { got, wanted }))
             }
             (Operation::HandOver, Self::HandedOver(both)) => {
                 Answer::HandOver(Ok((both.0.release(), both.1.acquire())))
