@@ -350,8 +350,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Notes that the connection must end if the node runs a long script, is loading, or is a replica. Otherwise each new lock
-    /// would leave a release that the node refuses again and again.
+    /// Notes that the connection must end if the node runs a long script, is loading, or is a replica. The node would refuse
+    /// each lock and each release, and its address may lead to another server by now.
     fn note_unavailable(&mut self, line: &[u8]) {
         let error = ServerError::new(line);
         if error.is_unavailable() {

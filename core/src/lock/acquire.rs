@@ -461,7 +461,12 @@ impl Acquisition {
             // holder's key was deleted by hand. So forget the holder on this node.
             self.forget_holder_on(node.into());
         }
-        let is_unsent = matches!(answer, RoundAnswer::Set(Err(CommandError::NotSent(_))));
+        let is_not_executed = match &answer {
+            RoundAnswer::Set(Err(CommandError::NotSent(_))) => true,
+            // the node would refuse a script and a release too
+            RoundAnswer::Set(Err(CommandError::Refused(error))) => error.is_unavailable(),
+            RoundAnswer::RaiseCounter(_) | RoundAnswer::Script(_) | RoundAnswer::Set(_) => false,
+        };
         let answer = match answer {
             RoundAnswer::RaiseCounter(answer) | RoundAnswer::Set(answer) => answer,
             RoundAnswer::Script(answer) => return self.on_vote(cx, node, command, answer),
@@ -477,8 +482,8 @@ impl Acquisition {
             if round.asked_twice.union(round.failed).contains(node) {
                 return Next::Stay;
             }
-            if is_unsent {
-                round.not_sent.insert(node);
+            if is_not_executed {
+                round.not_executed.insert(node);
             } else if has_failed {
                 round.asked_twice.insert(node);
                 self.ask(cx, node.into(), false);

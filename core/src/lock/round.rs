@@ -41,9 +41,9 @@ pub(crate) struct Round {
     pub(crate) answered_early: NodeSet,
     /// Nodes that were asked without a script.
     pub(crate) asked_with_set: NodeSet,
-    /// Nodes whose `SET` was never sent. Their `ZADD` may have been sent, and its reply would look like a grant. So they stay in
+    /// Nodes that have never executed their `SET`. They may execute its `ZADD`, whose reply would look like a grant. So they stay in
     /// `asked`, and the round does not ask them again.
-    pub(crate) not_sent: NodeSet,
+    pub(crate) not_executed: NodeSet,
     /// Nodes that were asked twice. They may have taken the lock for us the first time.
     pub(crate) asked_twice: NodeSet,
     /// The fencing token that the round proposes.
@@ -137,7 +137,7 @@ impl Round {
             freed: NodeSet::EMPTY,
             answered_early: NodeSet::EMPTY,
             asked_with_set: NodeSet::EMPTY,
-            not_sent: NodeSet::EMPTY,
+            not_executed: NodeSet::EMPTY,
             asked_twice: NodeSet::EMPTY,
             token,
             is_late: false,
@@ -291,13 +291,16 @@ impl Round {
     }
 
     /// The nodes that have our key or may still get it. These are the asked nodes, except:
-    /// * nodes to which our `SET` was never sent;
+    /// * nodes that have never executed our `SET`;
     /// * contended nodes that were asked only once. If a node was asked twice, the first command may have set our key;
     /// * nodes that were asked with `SET`, and where the script then found another owner.
     pub(crate) const fn may_hold(&self) -> NodeSet {
         let has_other_owner = self.asked_with_set.difference(self.token_too_low);
         let may_be_ours = self.asked_twice.difference(has_other_owner);
-        let without = self.contended.difference(may_be_ours).union(self.not_sent);
+        let without = self
+            .contended
+            .difference(may_be_ours)
+            .union(self.not_executed);
         self.asked.difference(without)
     }
 

@@ -993,13 +993,21 @@ fn close_ends_open_connections_and_opens_none() {
 
 /// The node has not set the key, and would refuse the connection that a release needs.
 #[test]
-fn a_lock_that_a_replica_has_refused_does_not_delay_closing() {
-    for error in ["READONLY", "MASTERDOWN"] {
-        let mut wire = Wire::ready(config(1));
+fn a_lock_that_an_unavailable_node_has_refused_does_not_delay_closing() {
+    // the first client asks by script, and the second by `SET`
+    let clients = [Wire::ready, Wire::plain];
+    let errors = ["LOADING", "MASTERDOWN", "READONLY"];
+    for (client, error) in clients
+        .iter()
+        .flat_map(|it| errors.map(|error| (it, error)))
+    {
+        let mut wire = client(config(1));
         wire.client
             .acquire(wire.now, World::request(Wait::Try))
             .unwrap();
-        wire.sent();
+        if wire.sent().contains("TIME") {
+            wire.receive("*2\r\n$10\r\n1700000000\r\n$1\r\n9\r\n");
+        }
         wire.receive(&format!("-{error}\r\n"));
         wire.client.close(wire.now, at(2_000));
         let closed = wire.events().pop();
