@@ -91,6 +91,19 @@ impl Holding {
         }
     }
 
+    /// Like [`new`](Self::new), with the details that the answers of the nodes show.
+    pub(crate) fn of(status: &LockStatus, client: Option<&str>) -> Self {
+        let mut holding = Self::new(&status.holder, client);
+        let mut stored = status.nodes.iter().flat_map(|(_, it)| it);
+        if matches!(status.holder, Holder::Blocked(_))
+            && stored.all(|it| it.owner.is_none() || it.is_mark())
+        {
+            "blocked by the marks of a finished job on some nodes".clone_into(&mut holding.state);
+        }
+        holding.fields = holding.fields.with("error", why_unknown(status));
+        holding
+    }
+
     /// The line for the lock `key`.
     pub(crate) fn line(self, key: &Bytes) -> Line {
         let key = Keys::from(key.clone());
@@ -192,15 +205,7 @@ impl Observer {
     /// Describes the state of a lock. The holder has a name if [`find_holders`](Self::find_holders) has found it.
     pub(crate) fn holding(&self, status: &LockStatus) -> Holding {
         let client = client_id(status).and_then(|id| self.names.get(&id)?.as_deref());
-        let mut holding = Holding::new(&status.holder, client);
-        let mut stored = status.nodes.iter().flat_map(|(_, it)| it);
-        if matches!(status.holder, Holder::Blocked(_))
-            && stored.all(|it| it.owner.is_none() || it.is_mark())
-        {
-            "blocked by the marks of a finished job on some nodes".clone_into(&mut holding.state);
-        }
-        holding.fields = holding.fields.with("error", why_unknown(status));
-        holding
+        Holding::of(status, client)
     }
 
     /// Asks for the names and addresses of the clients that hold these locks, unless it knows them. It may forget the holders of

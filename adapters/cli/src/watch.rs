@@ -111,7 +111,7 @@ impl Printed {
     /// The text to print for a reading, which `lock` describes.
     fn next(&mut self, args: &LockArgs, reading: &Reading, lock: Holding) -> String {
         let mut text = String::new();
-        let state = Holding::new(&reading.status.holder, None).state;
+        let state = Holding::of(&reading.status, None).state;
         let is_new = state != self.state;
         self.state = state;
         if is_new {
