@@ -400,8 +400,8 @@ pub enum Warning {
     /// The node has answered a request for a lock with this error, for example because it is full. The other nodes may grant all
     /// locks, so no request has to fail. The warning ends with the first vote after 10 s without an error, or with the connection.
     Refuses(ServerError),
-    /// The node has written a lock, a renewal or the mark of a job, but too few replicas had it in time. This warning ends like
-    /// [`Refuses`](Self::Refuses), and also with a renewal.
+    /// The node has written a lock, a renewal or the mark of a job, but too few replicas had it in time. The warning ends with the
+    /// first vote or renewal after 10 s without a failure, or with the connection.
     TooFewReplicas {
         /// The number of replicas that had it.
         got: u32,

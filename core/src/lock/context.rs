@@ -187,7 +187,7 @@ impl Context {
             return self.update_warning(node, Some(Warning::TooFewReplicas { got, wanted }));
         }
         self.nodes.note_error(node, answer.as_ref().err());
-        // a renewal ends no other warning, because a full server can still renew
+        // a successful renewal says nothing about other warnings, because a full server can still renew
         if *answer == Ok(ExtendReply::Extended)
             && let Some(Warning::TooFewReplicas { .. }) = self.nodes.warning(&self.config, node)
         {

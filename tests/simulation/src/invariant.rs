@@ -49,7 +49,8 @@ pub enum Invariant {
     FailureExplained,
     /// A client understands each reply of a node. Otherwise it would close a healthy connection, which no other invariant forbids.
     RepliesUnderstood,
-    /// If a client holds a lock during a whole inspection, the inspection finds that owner, or has too few answers.
+    /// If a client holds a lock during a whole inspection, the inspection finds that owner, or has too few answers. Not checked
+    /// if a node has lost its keys, or has got the key during the inspection.
     TrueInspections,
 }
 
