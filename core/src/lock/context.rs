@@ -84,7 +84,7 @@ impl Context {
         let needed = config.votes_needed()?;
         // the client reads each clock at least every `ping_after`, and a deadline is at most one round ahead
         let ping_after = config.timing.ping_after;
-        let round = (config.max_ttl.as_duration() / 2).min(config.timing.round_timeout);
+        let round = longest_round(&config, config.max_ttl);
         Ok(Self {
             now,
             clock_went_back: None,
@@ -309,7 +309,7 @@ impl Context {
 
     /// When a round for a lease of this length ends, if it starts now.
     pub(crate) fn round_end(&self, ttl: Ttl) -> Instant {
-        self.now + (ttl.as_duration() / 2).min(self.config.timing.round_timeout)
+        self.now + longest_round(&self.config, ttl)
     }
 
     /// When a node may execute a command that is sent at `from` with this deadline.
@@ -322,6 +322,11 @@ impl Context {
     pub(crate) fn keys_end(&self, ttl: Ttl) -> Instant {
         self.now + self.config.drift.longest(ttl)
     }
+}
+
+/// How long a round for this lease waits for its votes.
+fn longest_round(config: &Config, ttl: Ttl) -> Duration {
+    (ttl.as_duration() / 2).min(config.timing.round_timeout)
 }
 
 /// A release outlives its lock, so the context keeps it and lets it act.
