@@ -123,7 +123,8 @@ fn the_loss_of_a_lock_comes_after_its_failed_renewal() {
     block_on(guard.lost());
     let lines = || lines_with(&["WARN", "`deleted`"]);
     wait_until("two warnings", || lines().len() == 2);
-    assert!(lines()[0].contains("not renewed key="), "{:?}", lines());
+    let words = "lease not renewed key=";
+    assert!(lines()[0].contains(words), "{:?}", lines());
 }
 
 /// The old credentials still work, so nothing else would warn the operator before they expire.

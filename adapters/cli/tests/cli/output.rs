@@ -173,9 +173,11 @@ fn each_outage_gives_one_warning_about_renewals() {
     let warnings = outcome
         .stderr
         .lines()
-        .filter(|it| it.contains("not lost yet"));
+        .filter(|it| it.contains("lease not renewed"));
     let has_reason: Vec<_> = warnings.map(|it| it.contains("NOREPLICAS")).collect();
     assert_eq!(has_reason, [true, true], "{}", outcome.stderr);
+    let while_held = outcome.stderr.matches("not lost yet").count();
+    assert_eq!(while_held, 2, "{}", outcome.stderr);
     // the log leaves out the groups of nodes that are empty
     assert!(!outcome.stderr.contains("=none"), "{}", outcome.stderr);
 }
