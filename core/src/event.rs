@@ -302,7 +302,7 @@ pub struct Inspected {
 }
 
 /// Who held a lock when the nodes were asked. This may have changed since, so it does not replace a lock of your own. A held lock
-/// can even look free or blocked: if nodes have lost its key, or if its holder restores a key while the nodes answer.
+/// looks free or blocked if too many nodes have lost its key. That can also happen if its holder restores a key while the nodes answer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Holder {
     /// No owner has a quorum, but keys or marks on the nodes keep every client from getting one. That lasts for this long, unless

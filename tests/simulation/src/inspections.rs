@@ -1,4 +1,5 @@
-//! Clients ask who holds a lock. The result must come in time, and must not contradict a client that has held the lock meanwhile.
+//! Clients inspect locks. Each inspection must end in time. If a client holds the lock all that time, the result must name that
+//! holder, or be unknown.
 
 use quorlock_core::event::{Holder, Inspected};
 use quorlock_core::{InspectFor, Instant};

@@ -407,7 +407,7 @@ pub(super) enum What {
         life: usize,
         offset: Offset,
     },
-    /// A client asks who holds a lock.
+    /// A client inspects a lock.
     Inspect { client: usize },
     /// An operation begins, by its number in [`World::operations`].
     Operation { operation: usize },
