@@ -2808,6 +2808,8 @@ mod changes;
 mod events;
 #[path = "hosts/sentinels.rs"]
 mod sentinels;
+#[path = "hosts/unlocking.rs"]
+mod unlocking;
 
 /// Each worker gets one node. If both waited for the frozen one, each would always find the key of the other.
 #[test]
