@@ -6,13 +6,16 @@ use std::time::Instant;
 
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::proxy::{Link, Proxy};
-use quorlock_tests::servers::{Fleet, Make, Options, Server};
+use quorlock_tests::servers::{Fleet, Make, Options, Server, calls};
 use quorlock_tests::{on_each_make, ports, turn};
 use quorlock_tokio::Owner;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use super::observed::hold_as;
-use super::support::{Marks, Outcome, hold_key, outcome, quorlock_on, run_on, run_script};
+use super::support::{
+    Marks, Outcome, Running, hold_key, outcome, quorlock_on, run_on, run_script, wait_until,
+};
 
 fn status(urls: &[String], arguments: &[&str]) -> Outcome {
     outcome(quorlock_on("status", urls, arguments))
@@ -379,6 +382,27 @@ fn marks_without_a_quorum_are_named() {
         let told = status(&fleet.urls(), &["key"]);
         assert!(told.stdout.contains(words), "{}", told.stdout);
     }
+}
+
+/// The lock is blocked all the time, and only the reason changes.
+#[test]
+fn watch_notices_when_marks_begin_to_block_a_lock() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(2);
+    let mark = String::from_utf8(Owner::DONE.text().to_vec()).unwrap();
+    let watch = Running::start(quorlock_on("watch", &fleet.urls(), &["key"]));
+    for value in ["other", &mark] {
+        Connection::to(&fleet[0]).order(&["SET", "key", value, "PX", "60000"]);
+        let before = calls(&fleet[0], "pttl");
+        wait_until("it has read the lock three times", || {
+            (calls(&fleet[0], "pttl") >= before + 3).then_some(())
+        });
+    }
+    watch.signal(Signal::INT);
+    let told = watch.finish().stdout;
+    let blocked: Vec<_> = told.lines().filter(|it| it.contains("blocked")).collect();
+    assert_eq!(blocked.len(), 2, "{told}");
+    assert!(blocked[1].contains("a finished job"), "{told}");
 }
 
 /// The wait for the owner's round takes longer than `--wait`, and that is no failure.
