@@ -833,8 +833,10 @@ impl CoreClient {
         {
             *reason = alloc::format!("{name}: {reason}").into();
         }
-        let permanent = problem.is_permanent();
-        link.fail(now, permanent, &self.config.timing, &mut self.random);
+        // leases may depend on a server that has just worked, and its operator may undo the change at once
+        let is_new_refusal = matches!(problem, Problem::Server(_)) && link.has_just_worked(now);
+        let pauses_long = problem.is_permanent() && !is_new_refusal;
+        link.fail(now, pauses_long, &self.config.timing, &mut self.random);
         let unanswered = link.session.close();
         self.locks.handle_node(now, node, NodeState::Down(problem));
         self.drop_requests(node, unanswered);

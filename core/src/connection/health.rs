@@ -266,17 +266,22 @@ impl Link {
         if matches!(self.phase, LinkPhase::Ready | LinkPhase::Stalled) {
             self.last_accepted = Some(now);
         }
-        let is_recent = |at| now < at + PASSWORD_CHANGE;
         // the next handshake uses the new credentials, which the server has not seen yet
         let has_untried = mem::take(&mut self.needs_login);
-        has_untried || self.credentials_change && self.last_accepted.is_some_and(is_recent)
+        has_untried || self.credentials_change && self.has_just_worked(now)
     }
 
-    /// The connection failed. Sets the timer for the next one. If the server refuses us permanently, that is after a long pause.
+    /// Whether the last working connection has ended only a short time ago.
+    pub(crate) fn has_just_worked(&self, now: Instant) -> bool {
+        self.last_accepted
+            .is_some_and(|at| now < at + PASSWORD_CHANGE)
+    }
+
+    /// The connection failed. Sets the timer for the next one. A long pause is for a server that will refuse us again.
     pub(crate) fn fail(
         &mut self,
         now: Instant,
-        permanent: bool,
+        pauses_long: bool,
         timing: &Timing,
         random: &mut Random,
     ) {
@@ -292,7 +297,7 @@ impl Link {
         self.phase = LinkPhase::Waiting;
         self.probe_answered_at = None;
         self.failures = self.failures.saturating_add(1);
-        let pause = if permanent {
+        let pause = if pauses_long {
             // first somebody has to change the server or the client
             timing.reconnect.pause(u32::MAX).saturating_mul(4)
         } else {

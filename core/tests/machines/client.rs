@@ -990,6 +990,22 @@ fn a_wrong_password_is_temporary_only_while_it_may_be_changing() {
     }
 }
 
+/// A lease may depend on a server that has just worked, and the operator may undo a mistake at once.
+#[test]
+fn the_pause_after_a_refusal_is_short_if_the_server_has_just_worked() {
+    for (away, is_short) in [(1, true), (31, false)] {
+        let mut wire = Wire::ready(config(1));
+        wire.client
+            .handle_disconnected(wire.now, wire.conn, "killed");
+        wire.to(wire.now + millis(away * 1_000));
+        wire.connect();
+        wire.receive("-WRONGPASS invalid username-password pair\r\n");
+        assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
+        wire.to(wire.now + millis(999));
+        assert_eq!(wire.asked().is_some(), is_short, "{away}");
+    }
+}
+
 /// A long member keeps the server from storing the counters as a plain list. The server may lose it, so it is sent again.
 #[test]
 fn a_client_that_takes_many_locks_pads_the_counters() {
