@@ -397,8 +397,9 @@ pub enum Warning {
     /// The node belongs to a Redis Cluster, but the client has it in [`Config::nodes`](crate::Config::nodes). So it can lock only
     /// the keys of this node.
     InCluster,
-    /// The node has answered a request for a lock with this error, for example because it is full. The other nodes may grant all
-    /// locks, so no request has to fail. The warning ends with the first vote after 10 s without an error, or with the connection.
+    /// The node has answered a request for a lock or a renewal with this error, for example because it is full. The other nodes may
+    /// grant all locks, so no request has to fail. The warning ends with the first vote after 10 s without an error, or with the
+    /// connection. If the error is temporary and not `OOM`, a renewal counts as such a vote.
     Refuses(ServerError),
     /// The node has written a lock, a renewal or the mark of a job, but too few replicas had it in time. The warning ends with the
     /// first vote or renewal after 10 s without a failure, or with the connection.

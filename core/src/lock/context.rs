@@ -158,7 +158,7 @@ impl Context {
         SHORTEST_TURN.max(self.round_time() * HEAD_START * 16)
     }
 
-    /// Warns the caller if a node starts to refuse acquires. The caller may not notice that otherwise: other nodes may grant the
+    /// Warns the caller if a node starts to refuse acquires or renewals. The caller may not notice that otherwise: other nodes may grant the
     /// locks, or the requests may go on waiting.
     pub(crate) fn warn_of_refusal(&mut self, node: NodeId, error: &ServerError) {
         let has_other_voters = !self.topology.is_cluster() && self.nodes.members.len() > 1;
@@ -187,9 +187,21 @@ impl Context {
             return self.update_warning(node, Some(Warning::TooFewReplicas { got, wanted }));
         }
         self.nodes.note_error(node, answer.as_ref().err());
-        // a successful renewal says nothing about other warnings, because a full server can still renew
-        if *answer == Ok(ExtendReply::Extended)
-            && let Some(Warning::TooFewReplicas { .. }) = self.nodes.warning(&self.config, node)
+        // a full server can still renew, and a permanent error may concern only another key
+        let is_disproved = |warning| match warning {
+            Warning::Refuses(error) => {
+                error.kind() == ErrorKind::Transient && error.code() != "OOM"
+            }
+            Warning::TooFewReplicas { .. } => true,
+            Warning::CannotKill | Warning::InCluster => false,
+        };
+        if let Err(CommandError::Refused(error)) = answer {
+            self.warn_of_refusal(node, error);
+        } else if *answer == Ok(ExtendReply::Extended)
+            && self
+                .nodes
+                .warning(&self.config, node)
+                .is_some_and(is_disproved)
         {
             self.update_warning(node, None);
         }

@@ -1387,6 +1387,7 @@ fn a_large_drift_leaves_time_for_a_renewal() {
     let renewal = world.command(Operation::Extend);
     // and for a second try
     world.answer(0, &renewal, failed("BUSY a script runs"));
+    while world.poll_event().is_some() {}
     world.run_to(230);
     world.command(Operation::Extend);
 }

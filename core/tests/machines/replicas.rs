@@ -5,7 +5,8 @@ use core::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorlock_core::{
-    AcquireRequest, Config, ConfigError, Event, LockId, Problem, Replication, Ttl, Wait,
+    AcquireRequest, Config, ConfigError, Event, LockId, Problem, Replication, ServerError, Ttl,
+    Wait,
     commands::{NodeState, Operation},
     event::{AcquireFailed, AcquireFailure, Verdict, Warning},
     server::script,
@@ -1002,9 +1003,8 @@ fn missing_replicas_do_not_hide_that_a_node_is_full() {
     assert!(are_right, "{warnings:?}");
 }
 
-/// The holder asks for no other lock, so only its renewals can show why it is about to lose this one.
-#[test]
-fn renewals_begin_and_end_the_warning_about_replicas() {
+/// The changes of a node's warning with their times in ms, if only the first two of many renewals get this answer.
+fn warnings_of_renewals(failure: &Said) -> Vec<(u64, Option<Warning>)> {
     let mut world = World::new(1);
     let lock = world.hold();
     let mut changes = Vec::new();
@@ -1015,13 +1015,40 @@ fn renewals_begin_and_end_the_warning_about_replicas() {
             .extend(world.now, lock, Ttl::from_millis(1_000))
             .unwrap();
         let renewal = world.command(Operation::Extend);
-        world.answer(0, &renewal, if step < 3 { short() } else { Said::Done });
+        world.answer(
+            0,
+            &renewal,
+            if step < 3 {
+                failure.clone()
+            } else {
+                Said::Done
+            },
+        );
         while let Some(event) = world.poll_event() {
             if let Event::Node(change) = event {
                 changes.push((step * 200, change.warning));
             }
         }
     }
+    changes
+}
+
+/// The holder asks for no other lock, so only its renewals can show why it is about to lose this one.
+#[test]
+fn renewals_begin_and_end_the_warning_about_replicas() {
+    let changes = warnings_of_renewals(&short());
     let warning = Warning::TooFewReplicas { got: 0, wanted: 1 };
     assert_eq!(changes, [(200, Some(warning)), (10_400, None)]);
+}
+
+/// A full server still renews leases, so a renewal can't show that it has room again.
+#[test]
+fn renewals_begin_and_end_the_warning_about_an_error() {
+    for (line, ends) in [("NOREPLICAS", true), ("MISCONF", true), ("OOM", false)] {
+        let error = ServerError::new(line.as_bytes());
+        let changes = warnings_of_renewals(&Said::Refused(error.clone()));
+        let mut expected = vec![(200, Some(Warning::Refuses(error)))];
+        expected.extend(ends.then_some((10_400, None)));
+        assert_eq!(changes, expected);
+    }
 }
