@@ -5,6 +5,7 @@
 
 use core::fmt::{self, Display};
 use core::time::Duration;
+use std::collections::BTreeMap;
 use std::env;
 use std::io::{self, ErrorKind, Write};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
@@ -319,6 +320,23 @@ pub(crate) fn node(status: &NodeStatus) -> Line {
         .with("left_ms", left.map(millis))
         .with("warning", warning);
     Line::new(text, fields).urgent_if(left.is_some())
+}
+
+/// The nodes of a lock that have a problem or a warning, as lines that `--quiet` does not drop.
+pub(crate) fn failing_nodes(guard: &MultiGuard) -> impl Iterator<Item = Line> {
+    let mut failing = BTreeMap::new();
+    for part in guard.parts() {
+        let voters = part.client().voters(part.key());
+        for status in part.client().nodes() {
+            let is_voter = voters
+                .as_ref()
+                .is_none_or(|it| it.iter().any(|name| name == status.name));
+            if is_voter && (status.problem.is_some() || status.warning.is_some()) {
+                failing.insert(status.name.clone(), node(&status).urgent_if(true));
+            }
+        }
+    }
+    failing.into_values()
 }
 
 pub(crate) fn left_running(left: LeftRunning) -> Line {

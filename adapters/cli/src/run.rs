@@ -205,6 +205,9 @@ async fn session(
     let variables = variables(&guard, until);
     let ended = supervisor.run(args, variables, &guard, report).await;
     if let Ok(Ended::Lost(lost)) = &ended {
+        if args.quiet {
+            report::failing_nodes(&guard).for_each(|line| report.say(&line));
+        }
         report.say(lost);
     }
     let done = Instant::now();

@@ -109,6 +109,24 @@ fn quiet_says_nothing_when_all_is_well() {
     assert_ne!(outcome.stderr, "");
 }
 
+/// With cron, these lines are the only record of the cause.
+#[test]
+fn quiet_names_the_nodes_that_fail_when_the_lock_is_lost() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(3), Marks::new());
+    let running = run_script(&fleet, &marks, &["-q", "--ttl=2s"], "touch ready; sleep 30");
+    marks.wait_for("ready");
+    let [mut first, mut second] = [&fleet[0], &fleet[1]].map(Connection::to);
+    first.order(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    second.order(&["CONFIG", "SET", "requirepass", "unknown"]);
+    second.call(&["CLIENT", "KILL", "USER", "default"]);
+    let told = running.finish().stderr;
+    assert_eq!(told.lines().count(), 3, "{told}");
+    for words in ["NOREPLICAS", "NOAUTH", "lost `key`"] {
+        assert!(told.contains(words), "{told}");
+    }
+}
+
 #[test]
 fn logs_come_with_the_verbose_option_or_the_variable() {
     let _turn = turn::take();
