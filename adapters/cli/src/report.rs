@@ -466,10 +466,11 @@ impl Report {
     }
 }
 
-/// The log passes each line in one call.
+/// The log passes each line in one call. A line may have text from a server.
 impl Write for Report {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.push(line.to_vec());
+        let text = printable(String::from_utf8_lossy(line).trim_end_matches('\n'));
+        self.push((text + "\n").into_bytes());
         Ok(line.len())
     }
 
@@ -855,12 +856,15 @@ mod tests {
         let pipe = Pipe::default();
         let report = Report::start(pipe.clone(), false, false).unwrap();
         report.say(&Line::new("one".to_owned(), Fields::default()));
-        report.clone().write_all(b"two\n").unwrap();
+        report
+            .clone()
+            .write_all("t\u{202e}wo\n".as_bytes())
+            .unwrap();
         report.say(&Line::new("three".to_owned(), Fields::default()));
         report.wait_until_written(Duration::from_secs(10));
         assert_eq!(
             *pipe.0.lock().unwrap(),
-            b"quorlock: one\ntwo\nquorlock: three\n"
+            b"quorlock: one\nt\\u{202e}wo\nquorlock: three\n"
         );
     }
 
