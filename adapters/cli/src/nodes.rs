@@ -3,6 +3,7 @@
 use core::fmt::Display;
 use core::mem::ManuallyDrop;
 use core::str::FromStr;
+use core::sync::atomic::{AtomicBool, Ordering};
 use std::collections::BTreeSet;
 use std::env::{self, VarError};
 use std::fs;
@@ -175,6 +176,8 @@ impl Secrets {
 pub(crate) struct PasswordFile {
     path: PathBuf,
     last: Arc<Mutex<Credentials>>,
+    /// The last read has failed, and the log has said so.
+    is_damaged: Arc<AtomicBool>,
 }
 
 impl PasswordFile {
@@ -192,18 +195,27 @@ impl PasswordFile {
             })
         })?;
         let last = Arc::new(Mutex::new(Credentials { username, password }));
-        Ok(Self { path, last })
+        Ok(Self {
+            path,
+            last,
+            is_damaged: Arc::default(),
+        })
     }
 
     /// The present password. If the file is empty or gone by now, the last one: the server may still accept it.
     pub(crate) fn credentials(&self) -> Credentials {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         // a second read of a pipe could block forever
-        if self.path.is_file()
-            && let Ok(password) = read_password(&self.path)
-            && !password.is_empty()
-        {
-            last.password = password;
+        if self.path.is_file() || !self.path.exists() {
+            let read = read_password(&self.path).ok().filter(|it| !it.is_empty());
+            let was_damaged = self.is_damaged.swap(read.is_none(), Ordering::Relaxed);
+            match read {
+                Some(password) => last.password = password,
+                None if was_damaged => {}
+                None => {
+                    tracing::warn!(file = ?self.path, "the file is empty or can't be read, so the client keeps the former password");
+                }
+            }
         }
         last.clone()
     }

@@ -301,7 +301,8 @@ impl<T, const N: usize> PemFiles<T, N> {
 
     fn current(&self) -> Arc<T> {
         // a second read of a pipe could block forever
-        if self.paths.iter().all(|path| path.is_file()) {
+        let is_pipe = |path: &PathBuf| path.exists() && !path.is_file();
+        if !self.paths.iter().any(is_pipe) {
             let content = (self.read)(&self.paths);
             let was_damaged = self.is_damaged.swap(content.is_err(), Ordering::Relaxed);
             match content {

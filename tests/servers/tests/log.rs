@@ -274,15 +274,20 @@ fn each_damage_of_a_certificate_file_is_reported_once() {
     let node = TcpListener::bind("127.0.0.1:0").unwrap();
     let builder = logging_builder().nodes([format!("rediss://{}", node.local_addr().unwrap())]);
     let _client = builder.unwrap().tls(tls).build().unwrap();
-    for content in [&b"damaged"[..], &valid, b"damaged again"] {
-        // the client must not see half a file
-        fs::write(path.with_extension("new"), content).unwrap();
-        fs::rename(path.with_extension("new"), &path).unwrap();
+    let (damaged, valid) = (Some(&b"damaged"[..]), Some(&*valid));
+    for content in [damaged, valid, damaged, valid, None] {
+        if let Some(content) = content {
+            // the client must not see half a file
+            fs::write(path.with_extension("new"), content).unwrap();
+            fs::rename(path.with_extension("new"), &path).unwrap();
+        } else {
+            fs::remove_file(&path).unwrap();
+        }
         for mut attempt in node.incoming().take(3).map(Result::unwrap) {
             // the client has read the file before it sends its first byte
             attempt.read_exact(&mut [0]).unwrap();
         }
     }
     let lines = lines_with(&["keeps its former certificates"]);
-    assert_eq!(lines.len(), 2, "{lines:?}");
+    assert_eq!(lines.len(), 3, "{lines:?}");
 }

@@ -122,10 +122,12 @@ fn disconnect(admin: &mut Connection) {
     thread::sleep(Duration::from_millis(2_200));
 }
 
-fn assert_still_held(running: Running, marks: &Marks) {
+/// Returns what the holder has printed.
+fn assert_still_held(running: Running, marks: &Marks) -> String {
     fs::remove_file(marks.path("running")).unwrap();
     let done = running.finish();
     assert_eq!(done.code(), 0, "{}", done.stderr);
+    done.stderr
 }
 
 /// The certificate is replaced before its key. Then the server stops accepting the old certificate, as if it had expired.
@@ -270,7 +272,11 @@ fn a_holder_reconnects_with_the_last_password_that_it_could_read() {
     fs::write(&file, "new").unwrap();
     admin.order(&["CONFIG", "SET", "requirepass", "new"]);
     disconnect(&mut admin);
-    assert_still_held(running, &marks);
+    fs::remove_file(&file).unwrap();
+    disconnect(&mut admin);
+    let told = assert_still_held(running, &marks);
+    let warnings = told.matches("keeps the former password");
+    assert_eq!(warnings.count(), 2, "{told}");
 }
 
 /// `--password-file <(vault read ..)` is a pipe, which can be read only once.
