@@ -223,6 +223,8 @@ impl PasswordFile {
 
 fn read_password(path: &Path) -> io::Result<String> {
     let text = fs::read_to_string(path)?;
+    // a file from Windows may have a byte order mark and carriage returns
+    let text = text.trim_start_matches('\u{feff}');
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 

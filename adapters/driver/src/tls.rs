@@ -369,18 +369,24 @@ fn roots(pem: &[u8]) -> Result<RootCertStore, TlsError> {
 
 /// Reads a certificate and its key, and checks that they belong together.
 fn certified(certificate: &[u8], key: &[u8]) -> Result<CertifiedKey, TlsError> {
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|it| unquoted(it, TlsError::Key))?;
+    let key = PrivateKeyDer::from_pem_slice(&without_bom(key))
+        .map_err(|it| unquoted(it, TlsError::Key))?;
     CertifiedKey::from_der(certificates(certificate)?, key, &*provider()?)
         .map_err(TlsError::Unusable)
 }
 
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&without_bom(pem)).collect();
     let found = found.map_err(|it| unquoted(it, TlsError::Certificate))?;
     if found.is_empty() {
         return Err(TlsError::Certificate(pem::Error::NoItemsFound));
     }
     Ok(found)
+}
+
+/// Removes byte order marks, because the parser would skip the section after each one without an error.
+fn without_bom(pem: &[u8]) -> Vec<u8> {
+    String::from_utf8_lossy(pem).replace('\u{feff}', "").into()
 }
 
 /// Adds to an error how the user can solve it.

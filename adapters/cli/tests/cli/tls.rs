@@ -279,6 +279,32 @@ fn a_holder_reconnects_with_the_last_password_that_it_could_read() {
     assert_eq!(warnings.count(), 2, "{told}");
 }
 
+/// Some editors on Windows begin each file with such a mark.
+#[test]
+fn files_may_begin_with_a_byte_order_mark() {
+    let _turn = turn::take();
+    let (certificates, port) = (Certificates::new(None), ports::free());
+    let options = certificates.secure(Options::new().with_password("s3cret"), port);
+    let _server = Server::start(&options.with_binary(Make::Redis7.program().unwrap()));
+    let (marks, other) = (Marks::new(), Certificates::new(None));
+    let mut command = quorlock_on("list", &[format!("rediss://127.0.0.1:{port}")], &[]);
+    let mark = "\u{feff}".as_bytes();
+    // as after `cat` of two such files
+    let authorities = [other.read("ca.pem"), certificates.read("ca.pem")];
+    for (option, content) in [
+        ("--ca-file", authorities.join(mark)),
+        ("--cert-file", certificates.read("client.pem")),
+        ("--key-file", certificates.read("client.key")),
+        ("--password-file", b"s3cret\r\n".to_vec()),
+    ] {
+        let file = marks.path(option);
+        fs::write(&file, [mark, &content].concat()).unwrap();
+        command.arg(option).arg(file);
+    }
+    let listed = outcome(command);
+    assert_eq!(listed.code(), 0, "{}", listed.stderr);
+}
+
 /// `--password-file <(vault read ..)` is a pipe, which can be read only once.
 #[test]
 fn secrets_come_from_pipes() {
