@@ -326,7 +326,9 @@ pub enum UrlFault {
     #[error("this program was built without TLS: turn on the feature `tls` of quorlock")]
     Tls,
     /// The URL has a user name but no password.
-    #[error("there is a user name but no password: write USER:PASSWORD@, or only :PASSWORD@")]
+    #[error(
+        "there is a user name but no password: write USER:PASSWORD@, or only :PASSWORD@. If the password is not in the URL, remove USER@ too"
+    )]
     UserWithoutPassword,
     /// The text is not UTF-8 after its `%` escapes are decoded.
     #[error("the {0} is not UTF-8 after its % escapes are decoded: write `%` itself as %25")]

@@ -104,10 +104,15 @@ pub enum TlsError {
 fn why_unusable(error: &Error) -> String {
     if let Error::InvalidCertificate(cause) = error {
         format!(
-            "check that it is of X.509 version 3, which needs an extension such as subjectAltName ({cause})"
+            "check that it is of X.509 version 3, which needs an extension such as subjectAltName, and that it has no \
+             unusual extension that is critical ({cause})"
         )
     } else if *error == InconsistentKeys::KeyMismatch.into() {
         "the key belongs to another certificate".to_owned()
+    } else if let Error::General(cause) = error {
+        format!(
+            "use a key of the type P-256, P-384, Ed25519, or RSA with 2048 to 4096 bits ({cause})"
+        )
     } else {
         error.to_string()
     }
@@ -232,7 +237,8 @@ impl Tls {
             None => ServerName::try_from(host.to_owned()).map_err(io::Error::other)?,
         };
         let provider = provider().map_err(io::Error::other)?;
-        let connector = TlsConnector::from(self.config(provider).map_err(io::Error::other)?);
+        let config = self.config(provider).map_err(io::Error::other);
+        let connector = TlsConnector::from(config.map_err(explained)?);
         let connecting = connector.connect(
             name,
             Plain {
@@ -408,12 +414,21 @@ fn explained(error: io::Error) -> io::Error {
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => {
             "the authority that signed its certificate is unknown: give the certificate of that \
-             authority (CA)"
+             authority (CA), and let the server send the intermediate certificates"
+        }
+        Error::General(cause) if cause.starts_with("No CA certificates") => {
+            return no_connection(
+                "this system trusts no authority: install ca-certificates, or give the certificate of the server's authority (CA)",
+            );
         }
         // These two causes contain the current time. With them, the log would report each attempt as a new problem.
         Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
-        ) => return no_connection("its certificate has expired"),
+        ) => {
+            return no_connection(
+                "its certificate has expired, or that of an intermediate authority",
+            );
+        }
         Error::InvalidCertificate(
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
         ) => {
@@ -432,18 +447,19 @@ fn explained(error: io::Error) -> io::Error {
             | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
         ) => {
             return no_connection(
-                "its certificate or its authority uses a signature that quorlock does not support, such as P-521 or SHA-1",
+                "its certificate or its authority uses a signature that quorlock does not support, such as P-521, SHA-1, \
+                 or ECDSA with SHA-512",
             );
         }
         Error::InvalidCertificate(CertificateError::Other(_)) => {
-            "its certificate can't be used: check that it is of X.509 version 3, without CA:TRUE, and that \
-             its extended key usage allows a server"
+            "its certificate can't be used: check that it is of X.509 version 3, without CA:TRUE or unusual \
+             critical extensions, and that its extended key usage and its authority's name constraints allow this server"
         }
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => {
             "its certificate is for another name: set that name as the server name, or use it in \
-             the URL (a cluster or the sentinels must announce it as well)"
+             the URL (a cluster or the sentinels must announce it as well). An IP address must be in an entry `IP:`, not `DNS:`"
         }
         Error::InvalidMessage(_) => {
             "this port does not speak TLS: use redis:// or redis+sentinel:// for it"
@@ -460,6 +476,7 @@ fn explained(error: io::Error) -> io::Error {
         Error::AlertReceived(
             AlertDescription::BadCertificate
             | AlertDescription::CertificateExpired
+            | AlertDescription::DecryptError
             | AlertDescription::UnknownCA
             | AlertDescription::UnsupportedCertificate,
         ) => "it does not accept the client certificate",

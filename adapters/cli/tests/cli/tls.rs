@@ -305,6 +305,27 @@ fn files_may_begin_with_a_byte_order_mark() {
     assert_eq!(listed.code(), 0, "{}", listed.stderr);
 }
 
+/// Rustls calls both an "unexpected error".
+#[test]
+fn missing_authorities_and_unsupported_keys_get_advice() {
+    let _turn = turn::take();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = [format!("rediss://{}", listener.local_addr().unwrap())];
+    let mut in_container = run_on(&url, &["-n", "key", "true"]);
+    in_container.envs([("SSL_CERT_FILE", "/missing"), ("SSL_CERT_DIR", "/missing")]);
+    let told = outcome(in_container).stderr;
+    assert!(told.contains("install ca-certificates"), "{told}");
+
+    let certificates = Certificates::new(None);
+    let key = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
+    fs::write(certificates.path("client.key"), key).unwrap();
+    let mut command = run_on(&url, &["-n", "key", "true"]);
+    command.env("QUORLOCK_CERT_FILE", certificates.path("client.pem"));
+    command.env("QUORLOCK_KEY_FILE", certificates.path("client.key"));
+    let told = outcome(command).stderr;
+    assert!(told.contains("RSA with 2048 to 4096 bits"), "{told}");
+}
+
 /// `--password-file <(vault read ..)` is a pipe, which can be read only once.
 #[test]
 fn secrets_come_from_pipes() {
