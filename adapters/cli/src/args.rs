@@ -184,12 +184,21 @@ impl NodeArgs {
         let in_option = values.filter_map(stray).find(|it| *it != STRAY_PEM);
         let is_further_node = |word: &&[u8]| {
             let word = String::from_utf8_lossy(word);
-            self.nodes.iter().any(|node| repeats_login(&word, node))
+            // after `--shard $LIST` without quotes, the second shard would be KEY
+            self.shards.len() == 1 && is_shard(&word)
+                || self.nodes.iter().any(|node| repeats_login(&word, node))
         };
         in_option
             .or_else(|| words.iter().copied().find_map(stray))
             .or_else(|| words.iter().any(is_further_node).then_some(STRAY_URL))
     }
+}
+
+/// Whether a word has the form `NAME=URL[,URL]..`. A bare host does not count as a URL, because `job=nightly` may be a key.
+fn is_shard(word: &str) -> bool {
+    let (_, urls) = word.split_once('=').unwrap_or_default();
+    let is_url = |text: &str| text.contains(':') && text.parse::<NodeUrl>().is_ok();
+    urls.split(',').all(is_url)
 }
 
 /// Whether a word has the user and the password of this node. If neither has a scheme, the same user is enough. Any other word with a

@@ -194,6 +194,31 @@ fn a_stray_character_in_the_name_of_a_shard_is_refused() {
     assert_eq!(outcome(command).code(), 0);
 }
 
+/// `--shard $LIST` without quotes gives this. The second shard may have a password.
+#[test]
+fn a_second_shard_without_its_option_does_not_become_the_key() {
+    let run = |line: &str| {
+        let mut command = quorlock();
+        command
+            .args(["run", "-n", "--shard=a=127.0.0.1:1"])
+            .args(line.split(' '));
+        outcome(command)
+    };
+    for shard in ["b=127.0.0.1:2", "b=redis://x,y:2", "b=user:secret@host"] {
+        let told = run(&format!("{shard} nightly true"));
+        assert_eq!(told.code(), 64, "{shard}: {}", told.stderr);
+        assert!(
+            told.stderr.contains("--shard once for each"),
+            "{}",
+            told.stderr
+        );
+        assert!(!told.stderr.contains("secret"), "{}", told.stderr);
+    }
+    for line in ["job=nightly true", "--shard=b=127.0.0.1:2 tenant=eu:7 true"] {
+        assert_eq!(run(line).code(), 69, "{line}");
+    }
+}
+
 #[test]
 fn a_quorum_that_does_not_fit_a_shard_names_it() {
     let shards =
