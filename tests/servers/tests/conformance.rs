@@ -188,6 +188,38 @@ fn the_drop_of_a_client_with_its_own_thread_waits_for_its_releases() {
     }
 }
 
+/// smol has one reactor for the process. A thread that uses it all the time, and then blocks, leaves it alone for up to 20 ms.
+#[test]
+fn smol_reports_a_loss_in_time_while_another_thread_blocks() {
+    let _turn = turn::take();
+    let server = Server::start(&Options::new());
+    let builder = deployed(quorlock_smol::builder()).nodes([server.url()]);
+    let client = builder.unwrap().build().unwrap();
+    // smol's helper thread looks at the reactor every 10 ms, so the delay depends on the lease
+    let is_late = |ttl: &u64| {
+        // the thread blocks just before a notice of 10 ms or of 30 ms is due
+        let blocks_before = Duration::from_millis(if ttl.is_multiple_of(2) { 12 } else { 32 });
+        let request = client.lock("k").ttl(Duration::from_millis(*ttl));
+        let guard = smol::block_on(request.auto_extend(false).acquire()).unwrap();
+        let valid_until = guard.valid_until();
+        let busy = async {
+            while Instant::now() + blocks_before < valid_until {
+                smol::Timer::after(Duration::from_micros(200)).await;
+            }
+            thread::sleep(Duration::from_millis(60));
+        };
+        thread::scope(|scope| {
+            scope.spawn(|| smol::block_on(busy));
+            thread::sleep(Duration::from_millis(5));
+            smol::block_on(guard.lost());
+            Instant::now() > valid_until
+        })
+    };
+    // a busy machine may make one notice late
+    let late: Vec<_> = (300..310).filter(is_late).collect();
+    assert!(late.len() <= 1, "{late:?}");
+}
+
 async fn hold(client: Client) {
     let lock = client.lock("k");
     let guard = lock.acquire_within(Duration::from_secs(5)).await.unwrap();
