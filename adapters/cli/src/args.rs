@@ -779,12 +779,13 @@ pub(crate) struct ReplicaArgs {
         value_parser = clap::value_parser!(u8).range(1..))]
     pub(crate) replicas: Option<u8>,
 
-    /// How long a node waits for its replicas, each time; less than 5s.
+    /// How long a node waits for its replicas, each time; less than 5s. Raise it for distant replicas.
     #[arg(long, value_name = "DURATION", default_value = "200ms", value_parser = replica_timeout,
         requires = "replicas", env = "QUORLOCK_REPLICA_TIMEOUT")]
     replica_timeout: Duration,
 
-    /// The node and its replicas must have the lock on disk (WAITAOF: Redis 7.2 or Valkey, with appendonly).
+    /// The node and its replicas must have the lock on disk (WAITAOF: Redis 7.2 or Valkey, with appendonly). With appendfsync
+    /// everysec, the default of the servers, give --replica-timeout 2.5s.
     #[arg(long, requires = "replicas", env = "QUORLOCK_REPLICA_FSYNC", value_parser = BoolishValueParser::new())]
     replica_fsync: bool,
 }
