@@ -441,8 +441,8 @@ fn shows_rival(refusal: &Refusal) -> bool {
 /// A hint for a lock that is blocked for much longer than any lease.
 fn why_so_long(refusal: &Refusal) -> &'static str {
     if refusal.has(|it| matches!(it, Problem::Held(_) | Problem::Marked)) {
-        "The key lasts much longer than --max-ttl: it may be the mark of a job, or the clock of a server was set back. See \
-         `quorlock status`"
+        "The key lasts much longer than --max-ttl: it may be the mark of a job, or the clock of a server was set back. Or \
+         another client has a longer --max-ttl, which is not safe. See `quorlock status`"
     } else {
         "Its place lasts much longer than --max-ttl, so the clock of a server may have been set back. To empty the queue, delete \
          the key that begins with KEY:quorlock-queue on each node"
