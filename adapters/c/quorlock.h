@@ -45,7 +45,7 @@ enum quorlock_what {
 enum quorlock_why {
     QUORLOCK_NO_FAILURE,  /* the output is not QUORLOCK_ACQUIRE_FAILED */
     QUORLOCK_CONTENDED,   /* another owner has the lock */
-    QUORLOCK_DEADLINE,    /* the time to wait was over before the nodes could show a reason */
+    QUORLOCK_DEADLINE,    /* the time was over before the nodes could show a reason, or the client has read the grant too late */
     QUORLOCK_UNREACHABLE, /* too few nodes have answered or may vote. A server does not vote in its first 11 s */
     QUORLOCK_REJECTED,    /* waiting does not help: too many nodes refuse the login, a permission or the key */
     QUORLOCK_CLOSING      /* you have called quorlock_close */

@@ -655,7 +655,7 @@ pub(crate) struct RunArgs {
     /// Try once, like --wait 0.
     ///
     /// The try takes at most half of --ttl, including the time to connect. So --ttl must be at least ten round trips to the nodes,
-    /// and more with TLS.
+    /// and more with TLS. With --permits, each permit gets such a try, one after the other.
     #[arg(long = "nonblock", short = 'n', conflicts_with = "wait")]
     pub(crate) once: bool,
 
@@ -676,6 +676,7 @@ pub(crate) struct RunArgs {
     /// Let N hosts run CMD at the same time.
     ///
     /// CMD holds one of the locks KEY#0 to KEY#(N-1), and finds its name in QUORLOCK_KEY. All hosts must give the same N.
+    /// quorlock tries one permit after the other. To find the only free one, --wait must be longer than N round trips.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000),
         conflicts_with_all = ["every", "at_least", "keys"])]
     pub(crate) permits: Option<u32>,
