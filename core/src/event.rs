@@ -399,7 +399,7 @@ pub enum Warning {
     InCluster,
     /// The node has answered a request for a lock or a renewal with this error, for example because it is full. The other nodes may
     /// grant all locks, so no request has to fail. The warning ends with the first vote after 10 s without an error, or with the
-    /// connection. If the error is temporary and not `OOM`, a renewal counts as such a vote.
+    /// connection. A renewal counts as such a vote, unless the error is `OOM`.
     Refuses(ServerError),
     /// The node has written a lock, a renewal or the mark of a job, but too few replicas had it in time. The warning ends with the
     /// first vote or renewal after 10 s without a failure, or with the connection.
@@ -421,7 +421,7 @@ impl fmt::Display for Warning {
                 "it belongs to a Redis Cluster, and may have only some of the keys: add --cluster, or set `cluster` \
                  instead of `nodes`. Then all URLs must lead to one cluster"
             }
-            Self::Refuses(error) => return write!(f, "it has refused a lock: {error}"),
+            Self::Refuses(error) => return write!(f, "it has refused a lock or a renewal: {error}"),
             Self::TooFewReplicas { got, wanted } => {
                 return write!(
                     f,

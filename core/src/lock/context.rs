@@ -158,14 +158,14 @@ impl Context {
         SHORTEST_TURN.max(self.round_time() * HEAD_START * 16)
     }
 
-    /// Warns the caller if a node starts to refuse acquires or renewals. The caller may not notice that otherwise: other nodes may grant the
-    /// locks, or the requests may go on waiting.
-    pub(crate) fn warn_of_refusal(&mut self, node: NodeId, error: &ServerError) {
+    /// Warns the caller if a node starts to refuse acquires or renewals. The caller may not notice that otherwise: other nodes
+    /// may grant the locks, or the requests may go on waiting.
+    pub(crate) fn warn_of_refusal(&mut self, node: NodeId, error: &ServerError, is_acquire: bool) {
         let has_other_voters = !self.topology.is_cluster() && self.nodes.members.len() > 1;
         let counts = match error.kind() {
             ErrorKind::NoScript => false,
-            // without other voters, the request fails and reports this error
-            ErrorKind::Permanent => has_other_voters,
+            // without other voters, an acquire fails and reports this error
+            ErrorKind::Permanent => has_other_voters || !is_acquire,
             // this answer is normal while a slot moves
             ErrorKind::Transient => error.code() != "TRYAGAIN",
         };
@@ -187,23 +187,14 @@ impl Context {
             return self.update_warning(node, Some(Warning::TooFewReplicas { got, wanted }));
         }
         self.nodes.note_error(node, answer.as_ref().err());
-        // a full server can still renew, and a permanent error may concern only another key
-        let is_disproved = |warning| match warning {
-            Warning::Refuses(error) => {
-                error.kind() == ErrorKind::Transient && error.code() != "OOM"
-            }
-            Warning::TooFewReplicas { .. } => true,
-            Warning::CannotKill | Warning::InCluster => false,
-        };
         if let Err(CommandError::Refused(error)) = answer {
-            self.warn_of_refusal(node, error);
-        } else if *answer == Ok(ExtendReply::Extended)
-            && self
-                .nodes
-                .warning(&self.config, node)
-                .is_some_and(is_disproved)
-        {
-            self.update_warning(node, None);
+            self.warn_of_refusal(node, error, false);
+        } else if *answer == Ok(ExtendReply::Extended) {
+            match self.nodes.warning(&self.config, node) {
+                // a full server can still renew
+                Some(Warning::Refuses(error)) if error.code() == "OOM" => {}
+                _ => self.update_warning(node, None),
+            }
         }
     }
 

@@ -579,7 +579,7 @@ impl Locks {
             | RoundAnswer::Script(Err(error))
             | RoundAnswer::Set(Err(error)) => {
                 if let CommandError::Refused(error) = error {
-                    self.cx.warn_of_refusal(node, error);
+                    self.cx.warn_of_refusal(node, error, true);
                 }
             }
             &RoundAnswer::Script(Ok(AcquireReply::TooFewReplicas { got, wanted })) => {

@@ -1044,7 +1044,7 @@ fn renewals_begin_and_end_the_warning_about_replicas() {
 /// A full server still renews leases, so a renewal can't show that it has room again.
 #[test]
 fn renewals_begin_and_end_the_warning_about_an_error() {
-    for (line, ends) in [("NOREPLICAS", true), ("MISCONF", true), ("OOM", false)] {
+    for (line, ends) in [("NOREPLICAS", true), ("NOPERM", true), ("OOM", false)] {
         let error = ServerError::new(line.as_bytes());
         let changes = warnings_of_renewals(&Said::Refused(error.clone()));
         let mut expected = vec![(200, Some(Warning::Refuses(error)))];
