@@ -194,11 +194,11 @@ impl NodeArgs {
     }
 }
 
-/// Whether a word has the form `NAME=URL[,URL]..`. A bare host does not count as a URL, because `job=nightly` may be a key.
+/// Whether a word has the form `NAME=URL[,URL]..`. Bare hosts are not enough, because `job=nightly` may be a key.
 fn is_shard(word: &str) -> bool {
     let (_, urls) = word.split_once('=').unwrap_or_default();
     let is_url = |text: &str| text.contains(':') && text.parse::<NodeUrl>().is_ok();
-    urls.split(',').all(is_url)
+    urls.split(',').any(is_url)
 }
 
 /// Whether a word has the user and the password of this node. If neither has a scheme, the same user is enough. Any other word with a

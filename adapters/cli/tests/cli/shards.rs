@@ -204,7 +204,7 @@ fn a_second_shard_without_its_option_does_not_become_the_key() {
             .args(line.split(' '));
         outcome(command)
     };
-    for shard in ["b=127.0.0.1:2", "b=redis://x,y:2", "b=user:secret@host"] {
+    for shard in ["b=127.0.0.1:2", "b=redis://x,y:2", "b=user:secret@x,y"] {
         let told = run(&format!("{shard} nightly true"));
         assert_eq!(told.code(), 64, "{shard}: {}", told.stderr);
         assert!(
