@@ -176,7 +176,9 @@ impl Secrets {
 pub(crate) struct PasswordFile {
     path: PathBuf,
     last: Arc<Mutex<Credentials>>,
-    /// The last read has failed, and the log has said so.
+    /// A second read of a pipe could block forever.
+    is_pipe: bool,
+    /// The last read has given no password.
     is_damaged: Arc<AtomicBool>,
 }
 
@@ -194,19 +196,18 @@ impl PasswordFile {
                 )
             })
         })?;
-        let last = Arc::new(Mutex::new(Credentials { username, password }));
         Ok(Self {
+            is_pipe: !path.is_file(),
+            is_damaged: Arc::new(password.is_empty().into()),
+            last: Arc::new(Mutex::new(Credentials { username, password })),
             path,
-            last,
-            is_damaged: Arc::default(),
         })
     }
 
     /// The present password. If the file is empty or gone by now, the last one: the server may still accept it.
     pub(crate) fn credentials(&self) -> Credentials {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        // a second read of a pipe could block forever
-        if self.path.is_file() || !self.path.exists() {
+        if !self.is_pipe {
             let read = read_password(&self.path).ok().filter(|it| !it.is_empty());
             let was_damaged = self.is_damaged.swap(read.is_none(), Ordering::Relaxed);
             match read {

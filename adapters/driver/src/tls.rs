@@ -288,6 +288,8 @@ struct PemFiles<T, const N: usize> {
     paths: [PathBuf; N],
     read: ReadFiles<T, N>,
     last: Mutex<Arc<T>>,
+    /// A second read of a pipe could block forever.
+    has_pipe: bool,
     /// The last read has failed, and the log has said so.
     is_damaged: AtomicBool,
 }
@@ -298,6 +300,7 @@ impl<T, const N: usize> PemFiles<T, N> {
     fn new(paths: [PathBuf; N], read: ReadFiles<T, N>) -> Result<Self, TlsError> {
         let last = Mutex::new(Arc::new(read(&paths)?));
         Ok(Self {
+            has_pipe: !paths.iter().all(|path| path.is_file()),
             paths,
             read,
             last,
@@ -306,9 +309,7 @@ impl<T, const N: usize> PemFiles<T, N> {
     }
 
     fn current(&self) -> Arc<T> {
-        // a second read of a pipe could block forever
-        let is_pipe = |path: &PathBuf| path.exists() && !path.is_file();
-        if !self.paths.iter().any(is_pipe) {
+        if !self.has_pipe {
             let content = (self.read)(&self.paths);
             let was_damaged = self.is_damaged.swap(content.is_err(), Ordering::Relaxed);
             match content {

@@ -367,6 +367,28 @@ fn a_named_pipe_with_the_password_is_opened_once() {
     assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
 }
 
+#[test]
+fn a_password_file_that_was_always_empty_or_a_pipe_gives_no_warning() {
+    let _turn = turn::take();
+    let (server, marks) = (Server::start(&Options::new()), Marks::new());
+    let (empty, pipe) = (marks.path("empty"), marks.path("pipe"));
+    fs::write(&empty, "").unwrap();
+    make_pipe(&pipe);
+    let files = [empty, pipe.clone()];
+    thread::spawn(move || {
+        let mut writer = fs::File::create(&pipe).unwrap();
+        fs::remove_file(pipe).unwrap();
+        writer.write_all(b"any")
+    });
+    for file in files {
+        let mut command = run_on(&[server.url()], &["key", "true"]);
+        command.env("QUORLOCK_PASSWORD_FILE", file);
+        let ran = outcome(command);
+        assert_eq!(ran.code(), 0, "{}", ran.stderr);
+        assert!(!ran.stderr.contains("former password"), "{}", ran.stderr);
+    }
+}
+
 /// As with `--password-file <(pass redis)`, which asks the user for a passphrase.
 #[test]
 fn the_wait_for_a_password_is_no_part_of_the_wait_for_the_nodes() {
