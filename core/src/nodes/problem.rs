@@ -221,7 +221,7 @@ impl fmt::Display for Problem {
             Self::TooFewReplicas { fsync: true, .. } => f.write_str(
                 "it granted, but it or its replicas did not have the lock on disk in time: check that the replicas are connected, \
                  that all servers have appendonly yes, and that none has appendfsync no or no-appendfsync-on-rewrite yes. With \
-                 appendfsync everysec, raise the timeout for replicas to 2.5 s",
+                 appendfsync everysec, set it to always. Except on Valkey and Redis 7.4, a timeout for replicas of 2.5 s works too",
             ),
             Self::TooManyPrimaries => write!(f, "the cluster has more than {MAX_NODES} primaries"),
             Self::TooSlow => f.write_str(

@@ -38,7 +38,8 @@ use super::reply::{AcquireReply, Answer, ExtendReply, array, integer};
 pub struct Replication {
     /// The node and its replicas must have each grant on disk. This uses `WAITAOF`, of Redis 7.2 and Valkey, and needs
     /// `appendonly yes`. It costs a second round trip. With `appendfsync everysec`, it also costs a second or more: use a
-    /// `timeout` of 2.5 s, and a lease of at least 10 s. With `appendfsync no`, the node grants no lock.
+    /// `timeout` of 2.5 s, and a lease of at least 10 s. With `appendfsync no`, the node grants no lock. Valkey and Redis 7.4
+    /// need `appendfsync always`: with `everysec`, they may answer before the write is on disk.
     pub fsync: bool,
     /// The number of replicas, at least 1.
     pub replicas: u8,
