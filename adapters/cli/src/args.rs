@@ -676,7 +676,7 @@ pub(crate) struct RunArgs {
     /// Let N hosts run CMD at the same time.
     ///
     /// CMD holds one of the locks KEY#0 to KEY#(N-1), and finds its name in QUORLOCK_KEY. All hosts must give the same N.
-    /// quorlock tries one permit after the other. To find the only free one, --wait must be longer than N round trips.
+    /// quorlock tries one permit after the other. If only one is free, --wait must be longer than N round trips.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000),
         conflicts_with_all = ["every", "at_least", "keys"])]
     pub(crate) permits: Option<u32>,

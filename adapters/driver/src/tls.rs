@@ -426,9 +426,7 @@ fn explained(error: io::Error) -> io::Error {
         Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
         ) => {
-            return no_connection(
-                "its certificate has expired, or that of an intermediate authority",
-            );
+            return no_connection("its certificate or an intermediate certificate has expired");
         }
         Error::InvalidCertificate(
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },

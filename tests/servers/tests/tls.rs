@@ -319,7 +319,7 @@ fn each_wrong_setting_is_named() {
             Flaw::ClientExpired,
             "does not accept the client certificate",
         ),
-        (Flaw::Expired, "its certificate has expired"),
+        (Flaw::Expired, "intermediate certificate has expired"),
         (Flaw::NoName, "has no subjectAltName"),
         (Flaw::NotYetValid, "not valid yet: check the clock"),
         (Flaw::OtherName, "for another name"),
