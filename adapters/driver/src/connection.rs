@@ -5,6 +5,7 @@ use core::panic::AssertUnwindSafe;
 use core::task::{Context, Poll};
 use core::time::Duration;
 use core::{mem, slice};
+use std::collections::VecDeque;
 use std::io;
 use std::panic::catch_unwind;
 use std::sync::{Arc, Mutex};
@@ -32,6 +33,10 @@ const FORGOTTEN: u64 = 8;
 /// If this many bytes wait to be written, the connection takes no more from the core.
 const OUTPUT_FULL: usize = 64 * 1024;
 
+/// How many probes may run at the same time. The core asks for one each second, but a probe may take longer: it needs two round
+/// trips or more, and its first packet may be lost.
+const PROBES: usize = 2;
+
 /// The pause after a request for new credentials has failed. A connection always waits at least for `first`.
 const LOGIN_PAUSE: Backoff = Backoff {
     first: Duration::from_millis(200),
@@ -58,9 +63,9 @@ pub(crate) struct Transport {
     state: SocketState,
     /// Set while the connection is open and its address is watched.
     moved: Option<Moved>,
-    /// Set while the core checks whether a silent node still answers. The future ends when the node answers on a second
-    /// connection, or when that connection fails.
-    probing: Option<BoxFuture<'static, io::Result<()>>>,
+    /// The checks whether a silent node still answers, the oldest first. Each ends when the node answers on its connection, or
+    /// when that connection fails.
+    probes: VecDeque<BoxFuture<'static, io::Result<()>>>,
     /// The function that returns new credentials, and the runtime for the timer of their renewal.
     provider: Option<(Provider, Arc<dyn Runtime>)>,
     /// Ready with new credentials, before those of the connection expire.
@@ -134,7 +139,7 @@ impl Transport {
             rotation: Rotation::default(),
             state: SocketState::Down,
             moved: None,
-            probing: None,
+            probes: VecDeque::new(),
             provider: None,
             renewing: None,
             looked: true,
@@ -194,7 +199,10 @@ impl Transport {
         let named = self.moved.as_ref().map(|(at, _)| Target::Fixed(at.clone()));
         let target = named.unwrap_or_else(|| self.target.clone());
         let runtime = Arc::clone(runtime);
-        self.probing = Some(Box::pin(async move {
+        if self.probes.len() == PROBES {
+            self.probes.pop_front();
+        }
+        self.probes.push_back(Box::pin(async move {
             let (mut stream, _) = target.connect(&runtime).await?;
             write_all(&mut *stream, Output::PROBE).await?;
             let mut answer = [0; 64];
@@ -281,17 +289,20 @@ impl Transport {
         self.news.credentials = Some(login.credentials);
     }
 
-    /// Polls the probe, the credentials and the address watch.
+    /// Polls the probes, the credentials and the address watch.
     fn look(&mut self, cx: &mut Context<'_>) {
         if self.looked {
             return;
         }
         self.looked = true;
-        if let Some(probing) = &mut self.probing
-            && let Poll::Ready(outcome) = probing.as_mut().poll(cx)
-        {
-            self.probing = None;
-            self.news.probed = outcome.is_ok();
+        self.probes.retain_mut(|probe| {
+            let outcome = probe.as_mut().poll(cx);
+            self.news.probed |= matches!(outcome, Poll::Ready(Ok(())));
+            outcome.is_pending()
+        });
+        if self.news.probed {
+            // a further answer would give the silent connection more time
+            self.probes.clear();
         }
         if let Some(renewing) = &mut self.renewing
             && let Poll::Ready(login) = renewing.as_mut().poll(cx)
@@ -425,11 +436,11 @@ impl Transport {
         self.close_sockets();
     }
 
-    /// Closes the socket of the connection, and those of its probe and its address watch.
+    /// Closes the socket of the connection, and those of its probes and its address watch.
     fn close_sockets(&mut self) {
         self.state = SocketState::Down;
         self.moved = None;
-        self.probing = None;
+        self.probes.clear();
         self.renewing = None;
         self.broken = None;
         self.read = true;
@@ -502,7 +513,6 @@ mod tests {
 
     use core::task::Waker;
     use core::time::Duration;
-    use std::collections::VecDeque;
 
     use super::*;
     use crate::address::Address;
@@ -663,9 +673,11 @@ mod tests {
             reads: [Ok(&b""[..])].into(),
             ..Script::default()
         });
-        connection.probing = Some(Box::pin(core::future::pending()));
+        connection
+            .probes
+            .push_back(Box::pin(core::future::pending()));
         assert!(receive(&mut connection).failed.is_some());
-        assert!(connection.probing.is_none(), "its socket is still open");
+        assert!(connection.probes.is_empty(), "its socket is still open");
     }
 
     #[test]

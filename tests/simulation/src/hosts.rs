@@ -61,6 +61,8 @@ struct State {
     is_rough: bool,
     /// See [`Hosts::uneven`].
     is_uneven: bool,
+    /// See [`Hosts::slow_to_connect`].
+    connect_time: Duration,
     /// How often programs have read the clock at this instant.
     readings: u32,
 }
@@ -139,6 +141,7 @@ impl Hosts {
                 for_drivers: Rng::with_seed(!seed),
                 is_rough: false,
                 is_uneven: false,
+                connect_time: Duration::ZERO,
                 readings: 0,
             }),
             tasks: Mutex::default(),
@@ -168,6 +171,13 @@ impl Hosts {
         for (node, millis) in self.state().nodes.iter_mut().zip(millis) {
             node.round_trip = Duration::from_millis(*millis);
         }
+        self
+    }
+
+    /// Lets each new connection take this long to open.
+    #[must_use]
+    pub fn slow_to_connect(self, span: Duration) -> Self {
+        self.state().connect_time = span;
         self
     }
 
@@ -484,6 +494,8 @@ impl Runtime for Hosts {
         if self.state().is_rough {
             self.sleep(self.random(SHORT)).await;
         }
+        let connect_time = self.state().connect_time;
+        self.sleep(connect_time).await;
         let mut state = self.state();
         let node = usize::from(address.port()) - 1;
         if state.now < state.nodes[node].refuses_until

@@ -2204,6 +2204,19 @@ fn a_slow_handshake_does_not_cost_the_place_in_a_fair_queue() {
     assert!(first < second, "{first:?}, {second:?}");
 }
 
+/// A firewall has forgotten the connection. The client starts a probe each second, and each one needs longer than that: the node is
+/// distant, a packet is lost, or the name has dead addresses.
+#[test]
+fn a_probe_counts_although_the_next_one_has_begun() {
+    let world = Hosts::new(1, 0).slow_to_connect(Duration::from_millis(1_200));
+    let client = world.builder().build().unwrap();
+    let guard = world.run(client.lock("key").acquire()).unwrap();
+    world.clog(0, INTERVAL);
+    // `quorlock run` would end its command after this time
+    pass(&world, Duration::from_millis(7_400));
+    assert!(guard.remaining() > SECOND * 5, "{:?}", guard.remaining());
+}
+
 /// If `unlock` waited, it could find the mark of the next run, and report that it has failed.
 #[test]
 fn unlock_does_not_wait_for_a_key_that_it_will_keep() {
