@@ -391,7 +391,8 @@ impl<T> Session<T> {
     /// Why the handshake is not complete at its deadline, for the user.
     fn explain_timeout(&self) -> &'static str {
         if self.has_answered() {
-            "the handshake took too long: the server may be slow or far away, or its writes may be paused"
+            "the handshake took too long: the server may be slow or far away, its writes may be paused, or the network may \
+             drop large packets"
         } else if !self.identities.is_empty() || self.config.tls {
             "it did not answer in time"
         } else {
