@@ -176,7 +176,7 @@ impl Secrets {
 pub(crate) struct PasswordFile {
     path: PathBuf,
     last: Arc<Mutex<Credentials>>,
-    /// A second read of a pipe could block forever.
+    /// The file was a pipe at the start. A later read of any pipe could block forever.
     is_pipe: bool,
     /// The last read has given no password.
     is_damaged: Arc<AtomicBool>,
@@ -207,7 +207,7 @@ impl PasswordFile {
     /// The present password. If the file is empty or gone by now, the last one: the server may still accept it.
     pub(crate) fn credentials(&self) -> Credentials {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        if !self.is_pipe {
+        if !self.is_pipe && (self.path.is_file() || !self.path.exists()) {
             let read = read_password(&self.path).ok().filter(|it| !it.is_empty());
             let was_damaged = self.is_damaged.swap(read.is_none(), Ordering::Relaxed);
             match read {

@@ -288,7 +288,7 @@ struct PemFiles<T, const N: usize> {
     paths: [PathBuf; N],
     read: ReadFiles<T, N>,
     last: Mutex<Arc<T>>,
-    /// A second read of a pipe could block forever.
+    /// A file was a pipe at the start. A later read of any pipe could block forever.
     has_pipe: bool,
     /// The last read has failed, and the log has said so.
     is_damaged: AtomicBool,
@@ -309,7 +309,8 @@ impl<T, const N: usize> PemFiles<T, N> {
     }
 
     fn current(&self) -> Arc<T> {
-        if !self.has_pipe {
+        let is_pipe = |path: &PathBuf| path.exists() && !path.is_file();
+        if !self.has_pipe && !self.paths.iter().any(is_pipe) {
             let content = (self.read)(&self.paths);
             let was_damaged = self.is_damaged.swap(content.is_err(), Ordering::Relaxed);
             match content {

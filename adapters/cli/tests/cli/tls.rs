@@ -274,6 +274,9 @@ fn a_holder_reconnects_with_the_last_password_that_it_could_read() {
     disconnect(&mut admin);
     fs::remove_file(&file).unwrap();
     disconnect(&mut admin);
+    // a read would wait for a writer
+    make_pipe(&file);
+    disconnect(&mut admin);
     let told = assert_still_held(running, &marks);
     let warnings = told.matches("keeps the former password");
     assert_eq!(warnings.count(), 2, "{told}");
