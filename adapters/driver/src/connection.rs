@@ -301,7 +301,7 @@ impl Transport {
             outcome.is_pending()
         });
         if self.news.probed {
-            // a further answer would give the silent connection more time
+            // a second answer would delay the end of the silent connection
             self.probes.clear();
         }
         if let Some(renewing) = &mut self.renewing
@@ -678,6 +678,15 @@ mod tests {
             .push_back(Box::pin(core::future::pending()));
         assert!(receive(&mut connection).failed.is_some());
         assert!(connection.probes.is_empty(), "its socket is still open");
+    }
+
+    #[test]
+    fn the_first_answer_ends_all_probes() {
+        let mut connection = connection(Script::default());
+        connection.probes.push_back(Box::pin(core::future::pending()));
+        connection.probes.push_back(Box::pin(async { Ok(()) }));
+        assert!(receive(&mut connection).probed);
+        assert!(connection.probes.is_empty());
     }
 
     #[test]
