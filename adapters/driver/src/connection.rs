@@ -683,7 +683,9 @@ mod tests {
     #[test]
     fn the_first_answer_ends_all_probes() {
         let mut connection = connection(Script::default());
-        connection.probes.push_back(Box::pin(core::future::pending()));
+        connection
+            .probes
+            .push_back(Box::pin(core::future::pending()));
         connection.probes.push_back(Box::pin(async { Ok(()) }));
         assert!(receive(&mut connection).probed);
         assert!(connection.probes.is_empty());
