@@ -84,7 +84,8 @@ struct quorlock_output quorlock_poll(struct quorlock *client);
 
 /* Says why a node does not vote, or with which error it has refused a lock or a renewal, for example because it is full. Such
  * an error may be about an earlier request: it stays until the node votes after 10 s without an error, or until its connection
- * ends. If there is no such error, the text says why the last renewal or release has failed on this node.
+ * ends. A renewal counts as a vote, unless the server is full.
+ * If there is no such error, the text says why the last renewal or release has failed on this node.
  * Like snprintf, this writes at most `size` bytes of UTF-8 to `text`, including a zero byte, and returns the length of the whole
  * text. The text is empty if there is nothing to report, or no such node. It may also be empty if the node refuses only one key,
  * for example with NOPERM: `quorlock run -n KEY true` shows that error. Some texts advise settings that only the Rust API has. */

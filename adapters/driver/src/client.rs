@@ -308,7 +308,7 @@ impl Client {
     ///
     /// Call it when your program starts. An acquisition also waits for nodes that can't be reached, but says so only when it
     /// fails. This takes no lock, so a server that is full or can't save counts as voting. Its [`NodeStatus::warning`] shows
-    /// the error after it has refused a lock.
+    /// the error after it has refused a lock or a renewal.
     ///
     /// ```no_run
     /// # use std::time::Duration;

@@ -99,9 +99,9 @@ pub enum Output {
     Event(Event),
     /// The server is silent on this connection. Open a second connection to it, write [`PROBE`](Self::PROBE), and wait for any
     /// answer. Then call [`handle_probed`](CoreClient::handle_probed), and close the second connection. `-ERR max number of
-    /// clients` is no answer, because that server would refuse a new connection too. A new probe may replace the last one. But
-    /// if the server is distant, let the last one go on, because it may be about to succeed. [`Disconnect`](Self::Disconnect) ends
-    /// all probes.
+    /// clients` is no answer, because that server would refuse a new connection too. A new probe may replace the previous
+    /// one. But if the server is distant, let both run, because the previous one may be about to succeed. End all probes after the
+    /// first answer, and at [`Disconnect`](Self::Disconnect).
     ///
     /// The probe shows whether only the connection is dead, for example because a firewall has forgotten it, or whether the
     /// server is slow. If you ignore this output, the client replaces the connection later, after

@@ -220,8 +220,8 @@ impl fmt::Display for Problem {
             // no replica counts if the node itself lacks the lock on disk
             Self::TooFewReplicas { fsync: true, .. } => f.write_str(
                 "it granted, but it or its replicas did not have the lock on disk in time: check that the replicas are connected, \
-                 that all servers have appendonly yes, and that none has appendfsync no or no-appendfsync-on-rewrite yes. With \
-                 appendfsync everysec, set it to always. Except on Valkey and Redis 7.4, a timeout for replicas of 2.5 s works too",
+                 that all servers have appendonly yes, and that none has appendfsync no or no-appendfsync-on-rewrite yes. \
+                 Valkey and Redis 7.4 need appendfsync always. On other servers, everysec needs a timeout for replicas of 2.5 s",
             ),
             Self::TooManyPrimaries => write!(f, "the cluster has more than {MAX_NODES} primaries"),
             Self::TooSlow => f.write_str(
