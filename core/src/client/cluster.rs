@@ -149,6 +149,12 @@ impl CoreClient {
         let ready = self.ready_nodes();
         let cluster = &mut self.cluster;
         cluster.due = Instant::NEVER;
+        // a former primary whose cluster is down may be cut off, and its map would lead back to it
+        let cut_off = cluster
+            .in_trouble
+            .difference(cluster.primaries.union(cluster.without_map));
+        let others = ready.difference(cut_off);
+        let ready = if others.is_empty() { ready } else { others };
         let after = |node: &NodeId| cluster.asked.is_none_or(|(asked, _)| *node > asked);
         let Some(node) = ready.iter().find(after).or_else(|| ready.iter().next()) else {
             // a holder keeps its primaries, because they may be back before the seeds

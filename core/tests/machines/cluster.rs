@@ -876,6 +876,28 @@ fn a_primary_whose_cluster_is_down_does_not_keep_the_client_from_a_new_map() {
     assert_eq!(world.client.voters(b"foo"), Some(world.node("b").into()));
 }
 
+/// `b` is cut off from its cluster, and `c` has taken over. The map of `b` would make the client drop `c` before it has connected.
+#[test]
+fn a_former_primary_whose_cluster_is_down_is_not_asked_for_the_map() {
+    let mut world = World::halves();
+    world.acquire("foo", Wait::Try);
+    world.sent("b");
+    world.receive("b", "-CLUSTERDOWN The cluster is down\r\n");
+    // `b` stays, because it has to answer this
+    world.to(1_990);
+    world.acquire("{foo}2", Wait::Try);
+    let mut maps = 0;
+    for millis in (2_000..2_900).step_by(10) {
+        world.to(millis);
+        assert!(!world.sent("b").contains(SLOTS), "at {millis} ms");
+        if world.sent("a").contains(SLOTS) {
+            world.receive("a", &World::slots(&[(0, 8_191, "a"), (8_192, 16_383, "c")]));
+            maps += 1;
+        }
+    }
+    assert!(maps > 1 && world.find("b").is_some(), "{maps}");
+}
+
 /// After the outage the client asks only one node for the map. It must not count the others as out of reach.
 #[test]
 fn a_short_outage_of_the_cluster_does_not_lead_back_to_the_seeds() {
