@@ -328,9 +328,7 @@ pub(crate) fn failing_nodes(guard: &MultiGuard) -> impl Iterator<Item = Line> {
     for part in guard.parts() {
         let voters = part.client().voters(part.key());
         for status in part.client().nodes() {
-            let is_voter = voters
-                .as_ref()
-                .is_none_or(|it| it.iter().any(|name| name == status.name));
+            let is_voter = voters.as_ref().is_none_or(|it| it.contains(&status.name));
             if is_voter && (status.problem.is_some() || status.warning.is_some()) {
                 failing.insert(status.name.clone(), node(&status).urgent_if(true));
             }
