@@ -160,16 +160,9 @@ impl Context {
 
     /// Warns the caller if a node starts to refuse acquires or renewals. The caller may not notice that otherwise: other nodes
     /// may grant the locks, or the requests may go on waiting.
-    pub(crate) fn warn_of_refusal(&mut self, node: NodeId, error: &ServerError, is_acquire: bool) {
-        let has_other_voters = !self.topology.is_cluster() && self.nodes.members.len() > 1;
-        let counts = match error.kind() {
-            ErrorKind::NoScript => false,
-            // without other voters, an acquire fails and reports this error
-            ErrorKind::Permanent => has_other_voters || !is_acquire,
-            // this answer is normal while a slot moves
-            ErrorKind::Transient => error.code() != "TRYAGAIN",
-        };
-        if counts {
+    pub(crate) fn warn_of_refusal(&mut self, node: NodeId, error: &ServerError) {
+        // `TRYAGAIN` is normal while a slot moves
+        if error.kind() != ErrorKind::NoScript && error.code() != "TRYAGAIN" {
             self.update_warning(node, Some(Warning::Refuses(error.clone())));
         }
     }
@@ -188,7 +181,7 @@ impl Context {
         }
         self.nodes.note_error(node, answer.as_ref().err());
         if let Err(CommandError::Refused(error)) = answer {
-            self.warn_of_refusal(node, error, false);
+            self.warn_of_refusal(node, error);
         } else if *answer == Ok(ExtendReply::Extended) {
             match self.nodes.warning(&self.config, node) {
                 // a full server can still renew
