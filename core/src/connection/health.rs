@@ -37,8 +37,8 @@ const HANDSHAKE_PROBES: u8 = 2;
 /// Why the client ends a connection after a probe.
 const ONLY_THIS_IS_SILENT: &str = "no answer, while the server answers on another connection: this connection is dead, or the server has paused its writes";
 
-/// How long a client and a server may disagree about a password that is being changed.
-const PASSWORD_CHANGE: Duration = Duration::from_secs(30);
+/// For this long after a working connection, a refusal may only mean that an operator is changing a password or a permission.
+const TIME_FOR_A_CHANGE: Duration = Duration::from_secs(30);
 
 /// The client reads the eviction policy of a server once in this many [`ping_after`](Timing::ping_after).
 const HEARTBEATS_PER_POLICY: u32 = 4;
@@ -274,7 +274,7 @@ impl Link {
     /// Whether the last working connection has ended only a short time ago.
     pub(crate) fn has_just_worked(&self, now: Instant) -> bool {
         self.last_accepted
-            .is_some_and(|at| now < at + PASSWORD_CHANGE)
+            .is_some_and(|at| now < at + TIME_FOR_A_CHANGE)
     }
 
     /// The connection failed. Sets the timer for the next one. A long pause is for a server that will refuse us again.
