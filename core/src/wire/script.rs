@@ -8,56 +8,90 @@
 pub struct Script {
     /// The digest, as 40 lowercase hexadecimal digits.
     pub sha: &'static str,
-    /// The Lua source.
+    /// The Lua source, without comments and indentation.
     pub text: &'static str,
+}
+
+/// The code in these files.
+macro_rules! lua {
+    ($($file:literal),+) => {{
+        const SOURCE: &str = concat!($(include_str!($file)),+);
+        const CODE: &([u8; SOURCE.len()], usize) = &strip(SOURCE.as_bytes());
+        match str::from_utf8(CODE.0.split_at(CODE.1).0) {
+            Ok(text) => text,
+            Err(_) => panic!("only whole characters are removed"),
+        }
+    }};
+}
+
+/// Removes indentation, empty lines and comment lines. Returns the rest, and its length. Then the scripts of a handshake fit into
+/// the ten packets that TCP sends before it waits for an answer (RFC 6928).
+#[allow(clippy::indexing_slicing, reason = "this runs only at compile time")]
+const fn strip<const N: usize>(mut source: &[u8]) -> ([u8; N], usize) {
+    let (mut code, mut length) = ([0; N], 0);
+    while let line @ [_, ..] = source.trim_ascii_start() {
+        let is_comment = matches!(line, [b'-', b'-', ..]);
+        source = line;
+        while let [byte, rest @ ..] = source {
+            source = rest;
+            if !is_comment {
+                code[length] = *byte;
+                length += 1;
+            }
+            if *byte == b'\n' {
+                break;
+            }
+        }
+    }
+    (code, length)
 }
 
 /// Takes locks that are free, all of them or none.
 pub const ACQUIRE: Script = Script {
-    sha: "e2fce72eab18227ebca54da4a446d58d0e4c18fe",
-    text: concat!(include_str!("claim.lua"), include_str!("acquire.lua")),
+    sha: "d5ae9a6d39dc0493f53bf5234741d2bcb5244e39",
+    text: lua!("claim.lua", "acquire.lua"),
 };
 
 /// Takes a lock that is free, unless an earlier waiter is in its queue.
 pub const ACQUIRE_FAIR: Script = Script {
-    sha: "1fcddd9f967719ef5d76cd1e7e47dbcf3ca69032",
-    text: concat!(include_str!("claim.lua"), include_str!("acquire_fair.lua")),
+    sha: "f5ec34547dd847d0d1efa8910e90e9e8caa6aa5d",
+    text: lua!("claim.lua", "acquire_fair.lua"),
 };
 
 /// Lets a node vote if it has lost no keys.
 pub const ARM: Script = Script {
-    sha: "30a8a4384f06b7278bbc6620d0412d55410a1eef",
-    text: include_str!("arm.lua"),
+    sha: "8157e4e14fca4aa3ff0cb0e22b04e3173f2e12be",
+    text: lua!("arm.lua"),
 };
 
 /// Renews the leases of locks, all of them or none.
 pub const EXTEND: Script = Script {
-    sha: "4b59bb86f97621edf6da905a5721963b6d610750",
-    text: include_str!("extend.lua"),
+    sha: "77f2c724f73823db904147aa8d40ddd4365cacd1",
+    text: lua!("extend.lua"),
 };
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "02d65f97c9512c8b7736cc26bb826d796455c662",
-    text: concat!(include_str!("claim.lua"), include_str!("handover.lua")),
+    sha: "6fd6e95517730c1c7e5592284bcc03adf767b1f7",
+    text: lua!("claim.lua", "handover.lua"),
 };
 
 /// Reads the owner of a lock.
 pub const INSPECT: Script = Script {
-    sha: "9ffe87f9b868909a199a9eecc0df8f0563c26423",
-    text: include_str!("inspect.lua"),
+    sha: "1e905151ed9448e9a02ba4beec6cea3d1b9344da",
+    text: lua!("inspect.lua"),
 };
 
 /// Releases locks, which may belong to several owners.
 pub const RELEASE: Script = Script {
-    sha: "16c7231d5b8fb4754dcaadddc2c649319b2eb178",
-    text: include_str!("release.lua"),
+    sha: "f6acfe812ef7d3a0e4105205c04075570612708f",
+    text: lua!("release.lua"),
 };
 
 /// Releases a lock with a queue.
 pub const RELEASE_FAIR: Script = Script {
-    sha: "404b83d777299bea427a15d35cfcfcbf65eb2f3f",
-    text: include_str!("release_fair.lua"),
+    sha: "6cbde5ef3f87e295d29152c8713ac0d2086e2365",
+    text: lua!("release_fair.lua"),
 };
 
 /// All scripts. The rare ones come last.

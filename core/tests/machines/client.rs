@@ -70,6 +70,19 @@ fn nothing_is_sent_behind_hello_before_its_answer() {
     assert!(wire.sent().contains("EVALSHA"));
 }
 
+/// A larger write costs a round trip: a new TCP connection sends ten packets, and then waits for an answer.
+#[test]
+fn the_handshake_fits_into_the_first_window_of_tcp() {
+    const PACKET: usize = 1_448;
+    const TLS_RECORD: usize = 29;
+    let mut wire = Wire::new(with_password(None));
+    wire.connect();
+    wire.sent();
+    wire.receive(HELLO);
+    let length = wire.sent().len();
+    assert!(length + TLS_RECORD <= 10 * PACKET, "{length}");
+}
+
 #[test]
 fn a_server_without_hello_is_spoken_to_in_resp2() {
     for (user, auth) in [
