@@ -269,6 +269,8 @@ impl Builder {
         let votes_needed = config.votes_needed()?;
         let runtime = (self.runtime)().map_err(BuildError::Runtime)?;
         config.seed = runtime.random();
+        let notice = &mut config.timing.lost_notice;
+        *notice = notice.saturating_add(runtime.timer_delay());
         let clock = CoreClock::new(&*runtime);
         let core = quorlock_core::CoreClient::new(config, clock.now(&*runtime))?;
         let state = ClientState::new(core, clock, Arc::clone(&runtime), connections, votes_needed);

@@ -60,6 +60,12 @@ pub trait Runtime: Debug + Send + Sync + 'static {
     /// poll its sockets first, [`Stream::poll_read`] must try to read the socket before it returns `Pending`.
     fn timer(&self, at: Instant) -> Pin<Box<dyn Timer>>;
 
+    /// How much later than usual a timer may fire. The client adds this to [`Timing::lost_notice`](crate::Timing::lost_notice).
+    /// The default is zero.
+    fn timer_delay(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Whether the client may start a thread that ends its short pauses on time. That helps if timers fire a millisecond late, as
     /// tokio's do: waiters pause for less than that, and meanwhile their lock is unused. The thread only wakes the client's task, so
     /// a timer must be ready if it is polled after its time.

@@ -21,15 +21,9 @@ use smol::{Executor, Timer as Sleep};
 
 /// A builder for a client with its own thread. So it renews leases and notices losses even if your tasks block their
 /// threads.
-///
-/// smol has one reactor for the process. If one of your threads blocks, all timers may fire 20 ms late. So this builder sets
-/// [`Timing::lost_notice`] to 30 ms. Do that too if you set the [timing](Builder::timing), or use [`SmolRuntime`] directly.
 #[must_use]
 pub fn builder() -> Builder {
-    Builder::new(|| Ok(Arc::new(SmolRuntime::on_own_thread()?))).timing(Timing {
-        lost_notice: Duration::from_millis(30),
-        ..Timing::DEFAULT
-    })
+    Builder::new(|| Ok(Arc::new(SmolRuntime::on_own_thread()?)))
 }
 
 /// The runtime that a client uses; for [`Builder::new`].
@@ -102,6 +96,11 @@ impl Runtime for SmolRuntime {
 
     fn has_own_thread(&self) -> bool {
         self.thread.is_some()
+    }
+
+    fn timer_delay(&self) -> Duration {
+        // smol has one reactor for the process. If the thread that polls it blocks, another one takes over only after this time.
+        Duration::from_millis(20)
     }
 
     fn wants_timer_thread(&self) -> bool {

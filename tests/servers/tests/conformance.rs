@@ -193,8 +193,9 @@ fn the_drop_of_a_client_with_its_own_thread_waits_for_its_releases() {
 fn smol_reports_a_loss_in_time_while_another_thread_blocks() {
     let _turn = turn::take();
     let server = Server::start(&Options::new());
-    let builder = deployed(quorlock_smol::builder()).nodes([server.url()]);
-    let client = builder.unwrap().build().unwrap();
+    // the user's own timing must not remove the margin
+    let builder = deployed(quorlock_smol::builder()).timing(quorlock_smol::Timing::DEFAULT);
+    let client = builder.nodes([server.url()]).unwrap().build().unwrap();
     // smol's helper thread looks at the reactor every 10 ms, so the delay depends on the lease
     let is_late = |ttl: &u64| {
         // the thread blocks just before a notice of 10 ms or of 30 ms is due
