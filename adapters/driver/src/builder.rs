@@ -2,6 +2,7 @@
 
 use core::fmt;
 use core::future::Future;
+use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
@@ -234,18 +235,14 @@ impl Builder {
             let urls = self.nodes.iter_mut().chain(&mut self.seeds);
             urls.for_each(|node| node.set_tls(tls));
         }
-        for (index, first) in self.nodes.iter().enumerate() {
-            let mut others = self.nodes.iter().skip(index + 1);
-            // Compare the addresses as text, because the TLS settings of two URLs may differ. The core reports duplicate names.
-            let address = first.target().to_string();
-            let same = |other: &&NodeUrl| {
-                other.target().to_string() == address && other.name() != first.name()
-            };
-            if let Some(second) = others.find(same) {
-                return Err(BuildError::SameServer {
-                    first: first.name().to_owned(),
-                    second: second.name().to_owned(),
-                });
+        // Compare the addresses as text, because the TLS settings of two URLs may differ. The core reports duplicate names.
+        let mut names = HashMap::new();
+        for node in &self.nodes {
+            if let Some(first) = names.insert(node.target().to_string(), node.name())
+                && first != node.name()
+            {
+                let (first, second) = (first.to_owned(), node.name().to_owned());
+                return Err(BuildError::SameServer { first, second });
             }
         }
         let mut config = self.config;
