@@ -2,11 +2,11 @@
 
 use core::future::poll_fn;
 use core::pin::Pin;
-use core::task::{Context, Poll, Waker};
+use core::task::{Context, Poll};
 use core::time::Duration;
 use core::{fmt, mem};
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use quorlock_core::event::{AcquireFailure, Verdict};
@@ -15,7 +15,7 @@ use quorlock_core::{Event, FencingToken, Keys};
 use crate::clock::CoreClock;
 use crate::error::LostCause;
 use crate::nodes::NodeStatus;
-use crate::watched::{Wakers, locked};
+use crate::watched::{Wakers, Watched};
 
 /// An item of [`Client::events`](crate::Client::events).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,7 +90,11 @@ impl LockEvent {
 
 /// The stream of [`Client::events`](crate::Client::events). It implements the trait `Stream` of the crate `futures`.
 #[must_use = "events pile up unless they are read"]
-pub struct Events(Arc<Mutex<Queue>>);
+pub struct Events {
+    queue: Arc<Watched<Queue>>,
+    /// Its entry among the wakers of the queue.
+    waker: Option<u64>,
+}
 
 impl Events {
     /// The most events that wait for one reader. Further events replace the oldest ones.
@@ -101,19 +105,14 @@ impl Events {
         poll_fn(|cx| self.poll(cx)).await
     }
 
-    fn poll(&self, cx: &Context<'_>) -> Poll<Option<ClientEvent>> {
-        // Wakers are cloned and dropped outside of the mutex, because both may run foreign code.
-        let mut waker = Some(cx.waker().clone());
-        let mut queue = locked(&self.0);
-        if queue.missed > 0 {
-            return Poll::Ready(Some(ClientEvent::Missed(mem::take(&mut queue.missed))));
-        }
-        let event = queue.events.pop_front();
-        if event.is_some() || queue.has_ended {
-            return Poll::Ready(event);
-        }
-        mem::swap(&mut queue.waker, &mut waker);
-        Poll::Pending
+    fn poll(&mut self, cx: &Context<'_>) -> Poll<Option<ClientEvent>> {
+        self.queue.poll(cx, &mut self.waker, |queue| {
+            if queue.missed > 0 {
+                return Some(Some(ClientEvent::Missed(mem::take(&mut queue.missed))));
+            }
+            let event = queue.events.pop_front();
+            (event.is_some() || queue.has_ended).then_some(event)
+        })
     }
 }
 
@@ -121,15 +120,14 @@ impl futures_util::Stream for Events {
     type Item = ClientEvent;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<ClientEvent>> {
-        self.poll(cx)
+        self.get_mut().poll(cx)
     }
 }
 
 impl Drop for Events {
     fn drop(&mut self) {
         // the client may have the last reference to the queue, and must not drop a waker under its mutex
-        let waker = locked(&self.0).waker.take();
-        drop(waker);
+        self.queue.forget(self.waker);
     }
 }
 
@@ -146,25 +144,24 @@ struct Queue {
     missed: u64,
     events: VecDeque<ClientEvent>,
     has_ended: bool,
-    waker: Option<Waker>,
 }
 
 /// The queues of all [`Events`] of a client. Events are sent under the client's mutex, where no task may be woken. A channel
 /// from a library would wake its reader at once.
 #[derive(Default)]
-pub(crate) struct Readers(Vec<Weak<Mutex<Queue>>>);
+pub(crate) struct Readers(Vec<Weak<Watched<Queue>>>);
 
 impl Readers {
     /// Adds a reader, whose stream begins with the event `first`. Without one, the stream has ended.
     pub(crate) fn add(&mut self, first: Option<ClientEvent>) -> Events {
-        let queue = Arc::new(Mutex::new(Queue {
+        let queue = Arc::new(Watched::new(Queue {
             has_ended: first.is_none(),
             events: first.into_iter().collect(),
             ..Queue::default()
         }));
         self.0.retain(|queue| queue.strong_count() > 0);
         self.0.push(Arc::downgrade(&queue));
-        Events(queue)
+        Events { queue, waker: None }
     }
 
     /// Gives each reader an event. Calls `event` only if there are readers.
@@ -188,9 +185,7 @@ impl Readers {
 
     fn change(&self, wakers: &mut Wakers, change: impl Fn(&mut Queue)) {
         for queue in self.0.iter().filter_map(Weak::upgrade) {
-            let mut queue = locked(&queue);
-            change(&mut queue);
-            wakers.extend(queue.waker.take());
+            queue.update(wakers, &change);
         }
     }
 }
@@ -298,8 +293,11 @@ mod tests {
             fn wake(self: Arc<Self>) {}
         }
         let task = Arc::new(Task);
-        let events = Events(Arc::default());
-        let _in_client = Arc::clone(&events.0);
+        let mut events = Events {
+            queue: Arc::default(),
+            waker: None,
+        };
+        let _in_client = Arc::clone(&events.queue);
         let polled = events.poll(&Context::from_waker(&Arc::clone(&task).into()));
         assert_eq!((polled, Arc::strong_count(&task)), (Poll::Pending, 2));
         drop(events);

@@ -102,7 +102,7 @@ impl<S> Watched<S> {
     ) -> impl Future<Output = T> {
         // dropping the future removes its waker
         let mut entry = DropGuard::new(None, |entry| self.forget(entry));
-        poll_fn(move |cx| self.poll(cx, &mut entry, &mut check))
+        poll_fn(move |cx| self.poll(cx, &mut entry, |value| check(value)))
     }
 
     /// Returns the value of `check`, or stores the waker until the next change. `entry` names this waker, and is `None` at first.
@@ -111,12 +111,12 @@ impl<S> Watched<S> {
         &self,
         cx: &Context<'_>,
         entry: &mut Option<u64>,
-        check: impl FnOnce(&S) -> Option<T>,
+        check: impl FnOnce(&mut S) -> Option<T>,
     ) -> Poll<T> {
         // Cloned before the mutex is locked and dropped after it is released, because both may run foreign code.
         let mut waker = cx.waker().clone();
         let mut inner = self.lock();
-        if let Some(found) = check(&inner.value) {
+        if let Some(found) = check(&mut inner.value) {
             return Poll::Ready(found);
         }
         let waiting = inner.waiting.get_or_insert_default();
