@@ -21,7 +21,7 @@ use crate::tls::Tls;
 use crate::watched::locked;
 
 /// Where a node listens.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Address {
     /// A TCP port.
     Tcp {

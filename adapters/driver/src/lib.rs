@@ -48,7 +48,7 @@ mod watched;
 #[cfg(not(feature = "tls-no-provider"))]
 mod tls {
     /// The settings for TLS. This type has no values, because the feature `tls` is off.
-    #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+    #[derive(Clone, Debug, PartialEq, Eq)]
     pub enum Tls {}
 }
 

@@ -1,6 +1,5 @@
 //! TLS over the streams of any runtime, with rustls.
 
-use core::hash::{Hash, Hasher};
 use core::mem;
 use core::pin::Pin;
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -275,12 +274,6 @@ impl PartialEq for Tls {
 }
 
 impl Eq for Tls {}
-
-impl Hash for Tls {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.server_name.hash(state);
-    }
-}
 
 /// Files that may be renewed, and their last valid content.
 #[derive(Debug)]
