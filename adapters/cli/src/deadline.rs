@@ -176,7 +176,7 @@ impl DeadlinePoll {
     }
 }
 
-fn timespec(span: Duration) -> Timespec {
+pub(crate) fn timespec(span: Duration) -> Timespec {
     let longest = Timespec {
         tv_sec: i64::MAX,
         tv_nsec: 0,

@@ -6,15 +6,17 @@
 
 use core::time::Duration;
 use std::collections::BTreeSet;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 
+use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::link::helper;
+use crate::deadline::timespec;
 use crate::signals::{Signals, blocked_during, unblock};
 
 /// The first argument of a witness.
@@ -66,7 +68,8 @@ impl Witness {
 
     /// Asks whether the job has received this signal since the last question about the same signal.
     pub(super) fn ask(&mut self, signal: Signal) {
-        self.wake();
+        // Ctrl-Z stops the witness too, and the user may have continued only the command
+        let _ = kill_process(self.pid, Signal::CONT);
         self.unanswered.push(Some(signal));
         // if the witness has died, the keeper learns it from `wait`
         let _ = u8::try_from(signal.as_raw()).map(|number| (&self.questions).write(&[number]));
@@ -74,29 +77,17 @@ impl Witness {
 
     /// Like [`ask`](Self::ask), but waits for the answer. False if the witness does not answer in time, or has other questions.
     pub(super) fn has_got(&mut self, signal: Signal) -> bool {
-        let number = u8::try_from(signal.as_raw());
-        self.unanswered.is_empty() && number.is_ok_and(|it| self.ask_and_wait(it).unwrap_or(false))
-    }
-
-    fn ask_and_wait(&mut self, question: u8) -> io::Result<bool> {
-        self.wake();
-        self.questions.set_nonblocking(false)?;
-        self.questions.set_read_timeout(Some(PATIENCE))?;
-        self.questions.write_all(&[question])?;
-        let mut answer = [0];
-        // each signal would start the timeout again
-        match blocked_during(|| self.questions.read_exact(&mut answer)) {
-            // the machine is busy, and the answer comes later
-            Err(error) if error.kind() == ErrorKind::WouldBlock => self.unanswered.push(None),
-            answered => answered?,
+        if !self.unanswered.is_empty() {
+            return false;
         }
-        self.questions.set_nonblocking(true)?;
-        Ok(answer != [0])
-    }
-
-    /// Continues the witness. Ctrl-Z stops it too, and the user may have continued only the command.
-    fn wake(&self) {
-        let _ = kill_process(self.pid, Signal::CONT);
+        self.ask(signal);
+        let mut inbox = [PollFd::new(&self.questions, PollFlags::IN)];
+        // a signal would end the wait
+        let _ = blocked_during(|| poll(&mut inbox, Some(&timespec(PATIENCE))));
+        let answers = self.answers();
+        // on a busy machine, the answer may still come
+        self.unanswered.fill(None);
+        answers == [(signal, true)]
     }
 
     /// The signals for which an answer has come, and whether the job has received each of them.
@@ -144,7 +135,6 @@ pub(super) fn run() -> io::Result<()> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-    use rustix::fs::{OFlags, fcntl_getfl};
     use rustix::process::getpid;
 
     use super::*;
@@ -152,15 +142,13 @@ mod tests {
     #[test]
     fn a_late_answer_does_not_count_for_the_next_question() {
         let (questions, mut peer) = UnixStream::pair().unwrap();
+        questions.set_nonblocking(true).unwrap();
         let mut witness = Witness {
             pid: getpid(),
             questions,
             unanswered: Vec::new(),
         };
         assert!(!witness.has_got(Signal::TERM));
-        // a read that blocks would keep the keeper from its deadline
-        let flags = fcntl_getfl(witness.inbox()).unwrap();
-        assert!(flags.contains(OFlags::NONBLOCK));
         witness.ask(Signal::INT);
         peer.write_all(&[1, 0]).unwrap();
         assert_eq!(witness.answers(), [(Signal::INT, false)]);
