@@ -20,9 +20,7 @@ use clap::builder::{
 };
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
-use clap::{
-    Arg, ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
-};
+use clap::{Arg, ArgAction, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, ValueEnum};
 use quorlock_groups::Placement;
 use quorlock_tokio::{
     Fencing, NodeUrl, Quorum, Replication, RestartCheck, Ticket, TicketError, Timing, Ttl,
@@ -45,15 +43,7 @@ const STRAY_PEM: &str =
     "a text in PEM format is in the wrong place: options take the name of a file";
 const STRAY_TICKET: &str = "a ticket can't be KEY, CMD or the value of another option: use `quorlock run --ticket TICKET CMD`";
 
-/// Run programs under a lock that a quorum of Redis servers grants.
-#[derive(Debug, Parser)]
-#[command(name = "quorlock", version, max_term_width = 100)]
-pub(crate) struct Cli {
-    #[command(subcommand)]
-    pub(crate) command: Action,
-}
-
-impl Cli {
+impl Action {
     /// Parses a command line, which begins with the name of the program. An empty environment variable counts as unset, because
     /// compose files pass `QUORLOCK_RESTART_CHECK=` if the host has no such variable.
     ///
@@ -112,21 +102,21 @@ impl Cli {
 
     /// Checks KEY, CMD and the TLS options, and applies the options that stand for other ones.
     fn normalize(mut self, line: &[OsString]) -> Result<Self, &'static str> {
-        let (nodes, words): (_, Vec<&[u8]>) = match &self.command {
-            Action::Arm(arm) => (&arm.nodes, Vec::new()),
-            Action::List(list) => (&list.ask.nodes, vec![list.pattern.as_bytes()]),
-            Action::Run(run) => {
+        let (nodes, words): (_, Vec<&[u8]>) = match &self {
+            Self::Arm(arm) => (&arm.nodes, Vec::new()),
+            Self::List(list) => (&list.ask.nodes, vec![list.pattern.as_bytes()]),
+            Self::Run(run) => {
                 let keys = run.key.iter().chain(&run.keys).map(|key| &**key);
                 let program = run.command.first().map(|it| it.as_bytes());
                 (&run.nodes, keys.chain(program).collect())
             }
-            Action::Status(it) => (&it.ask.nodes, it.key.as_deref().into_iter().collect()),
-            Action::Unlock(lock) | Action::Watch(lock) => (&lock.ask.nodes, vec![&lock.key]),
+            Self::Status(it) => (&it.ask.nodes, it.key.as_deref().into_iter().collect()),
+            Self::Unlock(lock) | Self::Watch(lock) => (&lock.ask.nodes, vec![&lock.key]),
         };
         if let Some(error) = nodes.stray_secret(&words) {
             return Err(error);
         }
-        if let Action::Run(run) = &mut self.command {
+        if let Self::Run(run) = &mut self {
             if (!run.keys.is_empty() || run.ticket.is_some()) && run.key.is_some() {
                 return Err(
                     "--key and --ticket replace KEY: write all options first, and then CMD",
@@ -168,7 +158,7 @@ impl Cli {
     }
 }
 
-/// An error of our own, which [`Cli::read`] formats like those of clap. The user does not see its kind.
+/// An error of our own, which [`Action::read`] formats like those of clap. The user does not see its kind.
 fn refusal(text: impl Display) -> clap::Error {
     clap::Error::raw(ErrorKind::UnknownArgument, text)
 }
@@ -388,7 +378,9 @@ fn name_variables(
     error
 }
 
-#[derive(Debug, Subcommand)]
+/// Run programs under a lock that a quorum of Redis servers grants.
+#[derive(Debug, Parser)]
+#[command(name = "quorlock", version, max_term_width = 100)]
 pub(crate) enum Action {
     /// Let nodes vote under --restart-check strict. For administrators.
     ///
@@ -938,10 +930,8 @@ pub(crate) mod tests {
 
     pub(crate) fn parse(arguments: &[&str]) -> Result<Box<RunArgs>, String> {
         let line = ["quorlock", "run"].iter().chain(arguments);
-        match Cli::try_parse_from(line) {
-            Ok(Cli {
-                command: Action::Run(run),
-            }) => Ok(run),
+        match Action::try_parse_from(line) {
+            Ok(Action::Run(run)) => Ok(run),
             Ok(other) => panic!("{other:?}"),
             Err(error) => Err(error.to_string()),
         }
@@ -1064,14 +1054,14 @@ pub(crate) mod tests {
     #[test]
     fn an_error_shows_the_usage_of_its_subcommand() {
         let line = ["quorlock", "run", "--embedded", "1", "key"].map(OsString::from);
-        let message = Cli::read(line).unwrap_err().to_string();
+        let message = Action::read(line).unwrap_err().to_string();
         assert!(message.contains("CMD is missing"), "{message}");
         assert!(message.contains("Usage: quorlock run "), "{message}");
     }
 
     #[test]
     fn the_definition_is_consistent() {
-        Cli::command().debug_assert();
+        Action::command().debug_assert();
     }
 
     #[derive(Debug, Parser)]

@@ -22,7 +22,7 @@ mod watch;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use crate::args::{Action, Cli, LockArgs, StatusArgs};
+use crate::args::{Action, LockArgs, StatusArgs};
 use crate::exit::{Exit, Failed};
 
 fn main() -> ExitCode {
@@ -36,8 +36,8 @@ fn main() -> ExitCode {
 
 fn follow_command_line() -> Result<Exit, Failed> {
     signals::let_signals_end_first_process();
-    match Cli::read(std::env::args_os()) {
-        Ok(Cli { command }) => match command {
+    match Action::read(std::env::args_os()) {
+        Ok(action) => match action {
             Action::Arm(args) => report::answer(arm::arm(&args)?, args.json),
             Action::Run(args) => run::run(&args),
             Action::List(args) => report::answer(list::list(&args)?, args.ask.json),
