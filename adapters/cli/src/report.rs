@@ -427,11 +427,12 @@ impl Report {
         out: impl Write + Send + 'static,
         json: bool,
         quiet: bool,
-    ) -> io::Result<Self> {
+    ) -> Result<Self, Failed> {
         let (queue, receiver) = sync_channel(QUEUE);
         thread::Builder::new()
             .name("stderr".to_owned())
-            .spawn(move || write_all(&receiver, out))?;
+            .spawn(move || write_all(&receiver, out))
+            .map_err(|error| Failed::system("a thread can't be started", error))?;
         Ok(Self { queue, json, quiet })
     }
 

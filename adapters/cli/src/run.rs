@@ -61,8 +61,7 @@ pub(crate) fn run(args: &RunArgs) -> Result<Exit, Failed> {
     };
     let signals =
         Signals::start().map_err(|error| Failed::system("signals can't be caught", error))?;
-    let report = keep_from_new_threads(|| Report::start(std::io::stderr(), args.json, args.quiet))
-        .map_err(|error| Failed::system("a thread can't be started", error))?;
+    let report = keep_from_new_threads(|| Report::start(std::io::stderr(), args.json, args.quiet))?;
     let ran = secrets.and_then(|secrets| start(args, &secrets, signals, &report));
     let exit = ran.unwrap_or_else(|failed| {
         report.say(&report::failed(&failed));

@@ -17,7 +17,7 @@ use crate::args::LockArgs;
 use crate::exit::{Exit, Failed};
 use crate::nodes::{NodeGroup, Secrets};
 use crate::observer::{Holding, Observer, why_unknown};
-use crate::report::{Fields, printable, stdout, unix_millis, written};
+use crate::report::{Fields, Report, printable, start_log, stdout, unix_millis, written};
 
 /// The time from the start of one request to the start of the next one.
 const PERIOD: Duration = Duration::from_millis(250);
@@ -58,6 +58,8 @@ struct Printed {
 
 /// Prints the holder of the lock, until it is interrupted or stdout is closed.
 pub(crate) async fn watch(args: &LockArgs) -> Result<Exit, Failed> {
+    // the log warns of a password or certificate file that has gone
+    start_log(Report::start(io::stderr(), args.ask.json, false)?, 0);
     let group = NodeGroup::of_key(&args.ask.nodes, Some(&args.key))?;
     let secrets = Secrets::read(&args.ask.nodes)?;
     let observer = Observer::start(&args.ask, &secrets, &group, Fencing::Off)?;

@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use quorlock_resp::{CommandDecoder, DecodeLimits};
 use quorlock_tests::connection::Connection;
 use quorlock_tests::proxy::{Door, Link, Proxy};
-use quorlock_tests::servers::{Fleet, Server, calls};
+use quorlock_tests::servers::{Fleet, Options, Server, calls};
 use quorlock_tests::turn;
 use rustix::process::Signal;
 
@@ -435,6 +435,34 @@ fn new_holders_are_named_after_the_password_has_changed() {
     watch.signal(Signal::INT);
     let told = watch.finish().stdout;
     assert!(told.contains("held by billing at 127.0.0.1"), "{told}");
+}
+
+#[test]
+fn watch_warns_of_a_password_file_that_has_gone() {
+    let _turn = turn::take();
+    let server = Server::start(&Options::new().with_password("s3cret"));
+    let marks = Marks::new();
+    let file = marks.path("password");
+    fs::write(&file, "s3cret").unwrap();
+    let options = ["--password-file", file.to_str().unwrap(), "key"];
+    let watch = Running::start(quorlock_on(
+        "watch",
+        &[server.address().to_string()],
+        &options,
+    ));
+    let wait_for_reads = || {
+        let before = calls(&server, "pttl");
+        wait_until("it has read the lock twice", || {
+            (calls(&server, "pttl") >= before + 2).then_some(())
+        });
+    };
+    wait_for_reads();
+    fs::remove_file(&file).unwrap();
+    Connection::to(&server).call(&["CLIENT", "KILL", "TYPE", "normal"]);
+    wait_for_reads();
+    watch.signal(Signal::INT);
+    let told = watch.finish().stderr;
+    assert!(told.contains("keeps the former password"), "{told}");
 }
 
 #[test]
