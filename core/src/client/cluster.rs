@@ -149,11 +149,11 @@ impl CoreClient {
         let ready = self.ready_nodes();
         let cluster = &mut self.cluster;
         cluster.due = Instant::NEVER;
-        // a former primary whose cluster is down may be cut off, and its map would lead back to it
-        let cut_off = cluster
-            .in_trouble
-            .difference(cluster.primaries.union(cluster.without_map));
-        let others = ready.difference(cut_off);
+        // The map of a former primary that is cut off would lead back to it. So skip it while its successor has time to connect,
+        // but no longer: it may have the only right map.
+        cluster.cut_off_until.retain(|_, until| now < *until);
+        let cut_off: NodeSet = cluster.cut_off_until.keys().copied().collect();
+        let others = ready.difference(cut_off.difference(cluster.primaries));
         let ready = if others.is_empty() { ready } else { others };
         let after = |node: &NodeId| cluster.asked.is_none_or(|(asked, _)| *node > asked);
         let Some(node) = ready.iter().find(after).or_else(|| ready.iter().next()) else {
@@ -367,6 +367,7 @@ impl CoreClient {
             self.locks.cx.retarget_releases();
             self.cluster.fallback_seeds.remove(node);
             self.cluster.in_trouble.remove(node);
+            self.cluster.cut_off_until.remove(&node);
             self.cluster.without_map.remove(node);
         }
         all

@@ -898,6 +898,30 @@ fn a_former_primary_whose_cluster_is_down_is_not_asked_for_the_map() {
     assert!(maps > 1 && world.find("b").is_some(), "{maps}");
 }
 
+/// `b` has lost its slots after a `CLUSTERDOWN`. Later it has the only right map, because `a` was reset, and `c` is dead.
+#[test]
+fn a_former_primary_is_asked_again_if_the_others_do_not_help() {
+    for seeds in [&["a", "b"][..], &["a"]] {
+        let mut world = World::new(seeds).found();
+        world.wants();
+        world.acquire("foo", Wait::Try);
+        world.sent("b");
+        world.receive("b", "-CLUSTERDOWN The cluster is down\r\n");
+        // `b` stays, because it has to answer this
+        world.to(1_990);
+        world.acquire("{foo}2", Wait::Try);
+        world.to(2_000);
+        assert!(world.sent("a").contains(SLOTS));
+        world.receive("a", &World::slots(&[(0, 8_191, "a"), (8_192, 16_383, "c")]));
+        run_during(&mut world, 2_010..12_000, |host| match host {
+            "a" => Some(World::slots(&[])),
+            "b" => Some(World::slots(&[(0, 16_383, "b")])),
+            _ => None,
+        });
+        assert_eq!(world.client.voters(b"foo"), Some(world.node("b").into()));
+    }
+}
+
 /// After the outage the client asks only one node for the map. It must not count the others as out of reach.
 #[test]
 fn a_short_outage_of_the_cluster_does_not_lead_back_to_the_seeds() {
