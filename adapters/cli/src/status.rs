@@ -58,7 +58,7 @@ async fn ask_nodes(
 ) -> Result<(Vec<Line>, Exit), Failed> {
     let began = Instant::now();
     let left = || (args.wait / 8 * 7).saturating_sub(began.elapsed());
-    let client = observer.client.clone();
+    let (client, max_ttl) = (observer.client.clone(), args.nodes.max_ttl.as_duration());
     let prober = observer.clone();
     let probe = || probe_nodes(&prober, args.votes.fencing, left());
     let probing = async {
@@ -76,9 +76,9 @@ async fn ask_nodes(
         let Some(key) = key else { return Ok(()) };
         let mut status = client.inspect(&key).await.map_err(Failed::usage)?;
         if unlock {
-            let max_ttl = args.nodes.max_ttl.as_duration();
             (status, kept) = take_away(&observer, &key, &status, max_ttl, left).await?;
         }
+        complain_of_long_lease(&status.holder, max_ttl);
         // a redirect may have led to a new node
         nodes = client.nodes();
         note_refused_reads(&mut nodes, &status);
@@ -137,7 +137,7 @@ async fn ask_nodes(
             Some(Ok(Probed { mut refusals, lead })) => {
                 refusals.retain(|error| !may_redirect || error.code() != "MOVED");
                 node.problem = refusals.into_iter().next().map(Problem::Server);
-                if lead > args.nodes.max_ttl.as_duration() && !unlock {
+                if lead > max_ttl && !unlock {
                     complain(format_args!(
                         "node {} has a token counter that is {} ahead of its clock, so a clock is or was wrong. Until the \
                          clock passes the counter, some keys may be blocked whenever a quorum needs this node",
@@ -291,6 +291,16 @@ async fn probe_nodes(
     };
     let answers = observer.ask_all(limit, &ask);
     answers.map(|(node, it)| (node.name, it)).collect().await
+}
+
+/// Warns if the lease of a holder is longer than the quarantine of a restarted node.
+fn complain_of_long_lease(holder: &Holder, max_ttl: Duration) {
+    if matches!(holder, Holder::Held { left: Some(left), .. } if *left > max_ttl) {
+        complain(format_args!(
+            "the lease is longer than --max-ttl {max_ttl:?}. After a restart of nodes, a client with that --max-ttl may get the lock \
+             while it is held: give all clients a --max-ttl that covers the longest lease"
+        ));
+    }
 }
 
 /// Warns if the sentinels of the node `name` disagree, or if some of them do not work.

@@ -531,6 +531,18 @@ fn status_warns_of_a_token_counter_that_is_far_ahead() {
     assert!(is_named, "{}", told.stderr);
 }
 
+/// That happens if an operator raises the leases before `--max-ttl`.
+#[test]
+fn status_warns_of_a_lease_above_max_ttl() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    Connection::to(&fleet[0]).order(&["SET", "key", "holder", "PX", "20000"]);
+    let told = |max_ttl| status(&fleet.urls(), &["--max-ttl", max_ttl, "key"]).stderr;
+    assert_eq!(told("20s"), "");
+    let warning = told("3s");
+    assert!(warning.contains("longer than --max-ttl 3s"), "{warning}");
+}
+
 /// The node may be full. Without the warning, the user would believe that it grants locks.
 #[test]
 fn status_warns_if_a_node_is_too_slow_for_the_check_of_writes() {
