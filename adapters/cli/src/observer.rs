@@ -60,7 +60,7 @@ impl Holding {
         let named = |state| Fields::of("state", state);
         let (state, fields, left) = match holder {
             Holder::Blocked(left) => {
-                let state = "blocked by keys on some nodes, without a holder";
+                let state = "blocked by keys on some nodes, without a quorum";
                 (state.to_owned(), named("blocked"), *left)
             }
             Holder::Done(left) => ("done".to_owned(), named("done"), Some(*left)),

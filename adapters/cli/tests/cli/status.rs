@@ -377,7 +377,7 @@ fn marks_without_a_quorum_are_named() {
     let _turn = turn::take();
     let fleet = Fleet::start(2);
     let mark = String::from_utf8(Owner::DONE.text().to_vec()).unwrap();
-    for (value, words) in [(&*mark, "a finished job"), ("other", "without a holder")] {
+    for (value, words) in [(&*mark, "a finished job"), ("other", "without a quorum")] {
         Connection::to(&fleet[0]).order(&["SET", "key", value, "PX", "60000"]);
         let told = status(&fleet.urls(), &["key"]);
         assert!(told.stdout.contains(words), "{}", told.stdout);
