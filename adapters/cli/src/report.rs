@@ -15,8 +15,8 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use nix::sys::signal::{SIGTTOU, SIGXFSZ, SigSet};
 use quorlock_groups::{MultiGuard, Part};
 use quorlock_tokio::{
-    FencingToken, Guard, Keys, LostCause, NodeStatus, NodeVerdict, Problem, Release, Verdict,
-    Warning,
+    FencingToken, Guard, Keys, LostCause, NodeStatus, NodeVerdict, Problem, QuarantineCause,
+    Release, Verdict, Warning,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -309,7 +309,10 @@ pub(crate) fn node(status: &NodeStatus) -> Line {
     let warning = status.warning.as_ref().map(Warning::to_string);
     let (name, words) = (status.name.as_str(), problem.as_deref().unwrap_or("ready"));
     let mut text = format!("node {name}: {words}");
-    if left.is_some() {
+    // a wrong clock is no reason to turn the check off
+    if let Some(Problem::Quarantined(it)) = &status.problem
+        && let QuarantineCause::NotArmed | QuarantineCause::Restarted(_) = it.cause
+    {
         text += " (it may have forgotten a lock; for a test server, use --restart-check off)";
     }
     text.extend(warning.as_ref().map(|warning| format!("; {warning}")));
@@ -601,7 +604,7 @@ mod tests {
 
     use quorlock_embedded::{Incarnation, Server, ServerConfig};
     use quorlock_groups::MultiRequest;
-    use quorlock_tokio::{Client, Quarantine, QuarantineCause};
+    use quorlock_tokio::{Client, Quarantine};
     use serde_json::json;
 
     use super::*;
@@ -775,6 +778,20 @@ mod tests {
                 r#"{{"event":"released","key":"key","verdict":"unverified","unverified_until_ms":{until},"nodes":[{{"node":"{a}","verdict":"released"}},{{"node":"{b}","verdict":"released"}}],"extensions":4,"held_ms":2000.0}}"#
             )
         );
+    }
+
+    #[test]
+    fn a_wrong_clock_gives_no_advice_to_turn_the_restart_check_off() {
+        let quarantine = Quarantine {
+            cause: QuarantineCause::ClockApart(Duration::from_mins(1)),
+            left: Duration::from_secs(3),
+        };
+        let line = node(&NodeStatus {
+            name: "h:1".to_owned(),
+            problem: Some(Problem::Quarantined(quarantine)),
+            warning: None,
+        });
+        assert!(!line.text.contains("--restart-check"), "{}", line.text);
     }
 
     #[test]
