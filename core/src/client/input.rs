@@ -120,7 +120,7 @@ impl CoreClient {
             // the client connects again after a pause: the name may lead to another server by then
             self.cut(node, same);
         } else if is_new
-            && self.locks.cx.nodes.has_inexact_clock(&self.config, node)
+            && self.locks.cx.nodes.has_inexact_clock(node)
             && let Some(link) = self.links.get_mut(node.index())
         {
             // the server or the network was slow during the handshake, or the client was paused

@@ -215,7 +215,7 @@ impl CoreClient {
     /// The most serious warning about a node; `None` if there is none, or if the node is not connected.
     #[must_use]
     pub fn warning(&self, node: NodeId) -> Option<Warning> {
-        self.locks.cx.nodes.warning(&self.config, node)
+        self.locks.cx.nodes.warning(node)
     }
 
     /// The error of the server, if the node answered its last renewal or release with one. A renewal that has reached too few
@@ -604,7 +604,7 @@ impl CoreClient {
         self.send_raises();
         let releases = mem::take(&mut self.releases);
         let nodes = &self.locks.cx.nodes;
-        let is_standalone = |node| !nodes.is_in_cluster(&self.config, node);
+        let is_standalone = |node| !nodes.is_in_cluster(node);
         if let [first, _, ..] = &*releases
             && first.to.iter().all(is_standalone)
         {

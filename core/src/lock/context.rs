@@ -183,7 +183,7 @@ impl Context {
         if let Err(CommandError::Refused(error)) = answer {
             self.warn_of_refusal(node, error);
         } else if *answer == Ok(ExtendReply::Extended) {
-            match self.nodes.warning(&self.config, node) {
+            match self.nodes.warning(node) {
                 // a full server can still renew
                 Some(Warning::Refuses(error)) if error.code() == "OOM" => {}
                 _ => self.update_warning(node, None),
@@ -194,7 +194,7 @@ impl Context {
     /// Notes how a node has voted, and tells the caller if that changes its warning.
     pub(crate) fn update_warning(&mut self, node: NodeId, failure: Option<Warning>) {
         if self.nodes.note_vote(self.now, node, failure) {
-            self.report_node(node, self.nodes.warning(&self.config, node));
+            self.report_node(node, self.nodes.warning(node));
         }
     }
 

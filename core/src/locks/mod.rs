@@ -355,7 +355,7 @@ impl Locks {
     /// How to encode a command for one node. This may change with each connection.
     #[must_use]
     pub fn options(&self, node: NodeId, command: &Command) -> NodeOptions {
-        self.cx.nodes.options(&self.cx.config, node, command)
+        self.cx.nodes.options(node, command)
     }
 
     /// Learns the time of a server, which the answers to most scripts contain. Call this before you return the answer.
@@ -365,8 +365,8 @@ impl Locks {
             return;
         }
         let was_trusted = !self.cx.nodes.is_distrusted(node);
-        let was_inexact = self.cx.nodes.has_inexact_clock(&self.cx.config, node);
-        if self.cx.nodes.on_clock(now, &self.cx.config, node, sample) {
+        let was_inexact = self.cx.nodes.has_inexact_clock(node);
+        if self.cx.nodes.on_clock(now, node, sample) {
             // Renew only after the first jump. If a clock is too fast, each renewal would show a new jump, and cause another
             // renewal.
             if was_trusted {
@@ -374,9 +374,9 @@ impl Locks {
             }
             self.on_node_change(node, None);
         }
-        if was_inexact && !self.cx.nodes.has_inexact_clock(&self.cx.config, node) {
+        if was_inexact && !self.cx.nodes.has_inexact_clock(node) {
             let cx = &mut self.cx;
-            for node in cx.nodes.compare_clocks(now, &cx.config, &mut cx.commands) {
+            for node in cx.nodes.compare_clocks(now, &mut cx.commands) {
                 self.on_node_change(node, None);
             }
         }
@@ -402,7 +402,7 @@ impl Locks {
             Answer::Arm(answer) => {
                 let cx = &mut self.cx;
                 let (nodes, commands) = (&mut cx.nodes, &mut cx.commands);
-                if nodes.on_arm_answer(cx.now, &cx.config, node, id, answer, commands) {
+                if nodes.on_arm_answer(cx.now, node, id, answer, commands) {
                     self.on_node_change(node, None);
                 }
             }
@@ -464,7 +464,7 @@ impl Locks {
         while let Some(index) = self.cx.nodes.timers.pop_due(now) {
             let cx = &mut self.cx;
             if let Some(node) = NodeId::new(index).filter(|it| cx.nodes.connected.contains(*it)) {
-                cx.nodes.on_timeout(now, &cx.config, node, &mut cx.commands);
+                cx.nodes.on_timeout(now, node, &mut cx.commands);
                 self.on_node_change(node, None);
             }
         }

@@ -37,10 +37,7 @@ impl Locks {
             return;
         }
         if let NodeState::Ready(info) = &state
-            && let Some(problem) = self
-                .cx
-                .nodes
-                .duplicate_server(now, &self.cx.config, node, info)
+            && let Some(problem) = self.cx.nodes.duplicate_server(now, node, info)
         {
             state = NodeState::Down(problem);
         }
@@ -48,14 +45,14 @@ impl Locks {
         let (mut warning, mut others) = (None, NodeSet::EMPTY);
         if is_new {
             let cx = &mut self.cx;
-            let (changed, may_lack_keys) = cx.nodes.admit(now, &cx.config, node, &mut cx.commands);
+            let (changed, may_lack_keys) = cx.nodes.admit(now, node, &mut cx.commands);
             if may_lack_keys {
                 self.table.renew_all(now);
             }
             others = changed.difference(node.into());
             self.queues
                 .start_pushes(&mut self.table, &mut self.cx, node);
-            warning = self.cx.nodes.warning(&self.cx.config, node);
+            warning = self.cx.nodes.warning(node);
         }
         let is_connected = self.cx.nodes.connected.contains(node);
         if !is_connected {

@@ -7,6 +7,7 @@ pub(crate) mod quarantine;
 pub(crate) mod server_info;
 mod trust;
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -65,8 +66,9 @@ enum Trust {
 }
 
 /// The states of all nodes, as sets and one by one.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Nodes {
+    config: Arc<Config>,
     /// All nodes of this client.
     pub(crate) members: NodeSet,
     /// Connected nodes, including stalled ones.
@@ -147,13 +149,21 @@ impl NodeEntry {
 }
 
 impl Nodes {
-    pub(crate) fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Arc<Config>) -> Self {
         let all = NodeSet::first(config.nodes.len());
         Self {
             members: all,
             connecting: all,
             entries: all.iter().map(|_| NodeEntry::new()).collect(),
-            ..Self::default()
+            config: Arc::clone(config),
+            connected: NodeSet::EMPTY,
+            responsive: NodeSet::EMPTY,
+            eligible: NodeSet::EMPTY,
+            needs_no_script: NodeSet::EMPTY,
+            stragglers: NodeSet::EMPTY,
+            missed_round: NodeSet::EMPTY,
+            missed_round_at: Instant::ORIGIN,
+            timers: Timers::default(),
         }
     }
 
@@ -283,7 +293,7 @@ impl Nodes {
     }
 
     /// How a command is encoded for a node.
-    pub(crate) fn options(&self, config: &Config, node: NodeId, command: &Command) -> NodeOptions {
+    pub(crate) fn options(&self, node: NodeId, command: &Command) -> NodeOptions {
         let (claim, grants) = match &command.instruction {
             Instruction::Arm => (None, true),
             Instruction::Acquire(claim) | Instruction::HandOver { to: claim, .. } => {
@@ -310,21 +320,21 @@ impl Nodes {
             Some(clock?.at_least(claim.deadline))
         });
         // a repair and the mark of a job grant nothing, so a node in quarantine may take them too
-        let must_be_armed = grants && config.restart_check == RestartCheck::Strict;
+        let must_be_armed = grants && self.config.restart_check == RestartCheck::Strict;
         let entry = self.entries.get(node.index());
         NodeOptions {
             incarnation: entry
                 .filter(|_| must_be_armed)
                 .and_then(|it| it.incarnation),
-            max_ttl: config.max_ttl,
+            max_ttl: self.config.max_ttl,
             not_after,
-            in_cluster: self.is_in_cluster(config, node),
+            in_cluster: self.is_in_cluster(node),
         }
     }
 
     /// Whether the server of a node belongs to a cluster, even if the client does not use it as one.
-    pub(crate) fn is_in_cluster(&self, config: &Config, node: NodeId) -> bool {
-        config.cluster.is_some() || self.info(node).is_some_and(|info| info.in_cluster)
+    pub(crate) fn is_in_cluster(&self, node: NodeId) -> bool {
+        self.config.cluster.is_some() || self.info(node).is_some_and(|info| info.in_cluster)
     }
 
     pub(crate) fn info(&self, node: NodeId) -> Option<&ServerInfo> {
@@ -412,9 +422,9 @@ impl Nodes {
     }
 
     /// The greatest risk of a connected node, if any.
-    pub(crate) fn warning(&self, config: &Config, node: NodeId) -> Option<Warning> {
+    pub(crate) fn warning(&self, node: NodeId) -> Option<Warning> {
         let info = self.info(node)?;
-        if info.in_cluster && config.cluster.is_none() {
+        if info.in_cluster && self.config.cluster.is_none() {
             return Some(Warning::InCluster);
         }
         match &self.entries.get(node.index())?.failed_vote {
@@ -489,27 +499,21 @@ impl Nodes {
     }
 
     /// Learns the time of a server. Returns true if the clock has jumped, so that the node does not vote any more.
-    pub(crate) fn on_clock(
-        &mut self,
-        now: Instant,
-        config: &Config,
-        node: NodeId,
-        sample: ClockSample,
-    ) -> bool {
+    pub(crate) fn on_clock(&mut self, now: Instant, node: NodeId, sample: ClockSample) -> bool {
         let Some(entry) = self.entries.get_mut(node.index()) else {
             return false;
         };
         let Some(clock) = &mut entry.clock else {
-            entry.clock = Some(ServerClock::new(sample, config.drift));
+            entry.clock = Some(ServerClock::new(sample, self.config.drift));
             return false;
         };
         // We count quarantines by our own clock. If that has jumped forward since the last reading, one may have ended early.
         let forced_until = entry.forced_quarantine.map(|it| it.until);
         let end = forced_until.max(Some(entry.quarantined_until));
         let unproven_end = end.filter(|it| *it > clock.asked);
-        match (clock.follow(sample, config.drift), unproven_end) {
-            (Some(ClockJump::Forward(by)), _) => self.on_clock_jump(now, config, node, by),
-            (Some(ClockJump::Back(by)), Some(end)) => self.prolong(now, config, node, end, by),
+        match (clock.follow(sample, self.config.drift), unproven_end) {
+            (Some(ClockJump::Forward(by)), _) => self.on_clock_jump(now, node, by),
+            (Some(ClockJump::Back(by)), Some(end)) => self.prolong(now, node, end, by),
             (Some(ClockJump::Back(_)) | None, _) => false,
         }
     }
@@ -519,9 +523,9 @@ impl Nodes {
     }
 
     /// Whether all recent readings of a node's clock took so long that they may hide a jump, or a difference from other clocks.
-    pub(crate) fn has_inexact_clock(&self, config: &Config, node: NodeId) -> bool {
+    pub(crate) fn has_inexact_clock(&self, node: NodeId) -> bool {
         let clock = self.clock(node);
-        clock.is_some_and(|it| it.is_inexact(longest_lag(config.max_ttl)))
+        clock.is_some_and(|it| it.is_inexact(longest_lag(self.config.max_ttl)))
     }
 
     /// The clock of a node whose acquires have a deadline. They need one if the client can't end its old connections.

@@ -30,40 +30,38 @@ impl Nodes {
     pub(crate) fn admit(
         &mut self,
         now: Instant,
-        config: &Config,
         node: NodeId,
         commands: &mut VecDeque<Command>,
     ) -> (NodeSet, bool) {
         let Some(info) = self.info(node).cloned() else {
             return (NodeSet::EMPTY, false);
         };
-        let is_strict = config.restart_check == RestartCheck::Strict;
-        let needs_no_script = !self.is_in_cluster(config, node)
+        let is_strict = self.config.restart_check == RestartCheck::Strict;
+        let needs_no_script = !self.is_in_cluster(node)
             && !is_strict
-            && config.fairness == Fairness::Off
-            && config.replication.is_none();
+            && self.config.fairness == Fairness::Off
+            && self.config.replication.is_none();
         let can_take = info.can_kill && info.can_raise_scores;
         put(&mut self.needs_no_script, node, needs_no_script && can_take);
-        let replaced = self.begin_incarnation(now, config, node, info.run_id);
+        let replaced = self.begin_incarnation(now, node, info.run_id);
         if let Some(ended) = replaced.filter(|_| is_strict) {
             // Locks that the former server has granted may still be held, and the new one does not know them. Other
             // clients may have used that server until now.
             let cause = QuarantineCause::Replaced(now.duration_since(ended));
-            self.force_quarantine(node, longest_term(now, config, cause));
+            self.force_quarantine(node, longest_term(now, &self.config, cause));
         }
         self.timers.set(node.index(), Instant::NEVER);
-        let has_jumped = info
-            .clock
-            .is_some_and(|it| self.on_clock(now, config, node, it));
-        match missing_permission(config, &info) {
+        let has_jumped = info.clock.is_some_and(|it| self.on_clock(now, node, it));
+        match missing_permission(&self.config, &info) {
             Some(problem) => self.exclude(node, problem, Instant::NEVER),
-            None => self.check_restart(now, config, node, &info, commands),
+            None => self.check_restart(now, node, &info, commands),
         }
-        let changed = self.compare_clocks(now, config, commands);
+        let changed = self.compare_clocks(now, commands);
         // Our keys may be gone if the server has changed. A single node may also have been a replica while we were disconnected.
         // But a client of a cluster renews in neither case: a new primary is another node there, and a restarted node may have
         // old copies of keys that have moved.
-        let is_new = (replaced.is_some() || self.members.len() == 1) && config.cluster.is_none();
+        let is_new =
+            (replaced.is_some() || self.members.len() == 1) && self.config.cluster.is_none();
         (changed, is_new || has_jumped)
     }
 
@@ -72,12 +70,11 @@ impl Nodes {
     pub(crate) fn duplicate_server(
         &self,
         now: Instant,
-        config: &Config,
         node: NodeId,
         info: &ServerInfo,
     ) -> Option<Problem> {
         let run_id = info.run_id.filter(|_| !self.connected.contains(node))?;
-        let is_recent = |ended| ended + config.max_ttl.as_duration() > now;
+        let is_recent = |ended| ended + self.config.max_ttl.as_duration() > now;
         let is_connected = |it: &NodeEntry| it.info.is_some() && it.incarnation == Some(run_id);
         let has_voted = |it: &NodeEntry| {
             let mut ended = it
@@ -88,7 +85,7 @@ impl Nodes {
             is_connected(it) || ended.any(|(id, at)| id == run_id && is_recent(at))
         };
         // `config.nodes` is empty in a cluster, where each key has only one voter
-        let mut all = self.entries.iter().zip(&config.nodes).enumerate();
+        let mut all = self.entries.iter().zip(&self.config.nodes).enumerate();
         let (_, (same, other)) =
             all.find(|(index, (it, _))| *index != node.index() && has_voted(it))?;
         let name = other.name.as_str().into();
@@ -105,7 +102,6 @@ impl Nodes {
     fn begin_incarnation(
         &mut self,
         now: Instant,
-        config: &Config,
         node: NodeId,
         incarnation: Option<RunId>,
     ) -> Option<Instant> {
@@ -121,7 +117,7 @@ impl Nodes {
         entry.former.extend(entry.incarnation.zip(ended));
         entry
             .former
-            .retain(|(_, at)| *at + config.max_ttl.as_duration() > now);
+            .retain(|(_, at)| *at + self.config.max_ttl.as_duration() > now);
         entry.incarnation = incarnation;
         entry.clock = None;
         entry.is_skewed = false;
@@ -134,14 +130,13 @@ impl Nodes {
     pub(crate) fn compare_clocks(
         &mut self,
         now: Instant,
-        config: &Config,
         commands: &mut VecDeque<Command>,
     ) -> NodeSet {
         let mut changed = NodeSet::EMPTY;
-        if config.restart_check == RestartCheck::Off {
+        if self.config.restart_check == RestartCheck::Off {
             return changed;
         }
-        let most = config.max_ttl.as_duration() / 4;
+        let most = self.config.max_ttl.as_duration() / 4;
         for node in self.take_cleared_clocks(most) {
             if let Some(Trust::Quarantined(term)) = self.trust(node)
                 && let QuarantineCause::ClockApart(_) = term.cause
@@ -153,12 +148,12 @@ impl Nodes {
                 self.set_trust(node, Trust::Trusted);
                 self.timers.set(node.index(), Instant::NEVER);
                 // the quarantine for the clock may have replaced a shorter one for a restart, so check the restart again
-                self.check_restart(now, config, node, &info, commands);
+                self.check_restart(now, node, &info, commands);
                 changed.insert(node);
             }
         }
         for (node, by) in self.take_skewed(most) {
-            let term = longest_term(now, config, QuarantineCause::ClockApart(by));
+            let term = longest_term(now, &self.config, QuarantineCause::ClockApart(by));
             self.quarantine_by_clock(node, term);
             changed.insert(node);
         }
@@ -228,16 +223,15 @@ impl Nodes {
     fn check_restart(
         &mut self,
         now: Instant,
-        config: &Config,
         node: NodeId,
         info: &ServerInfo,
         commands: &mut VecDeque<Command>,
     ) {
-        match (config.restart_check, info.uptime, info.run_id) {
+        match (self.config.restart_check, info.uptime, info.run_id) {
             (RestartCheck::Off, _, _) => {}
             (RestartCheck::Uptime, _, _) if info.first_incarnation => self.trust_again(now, node),
             (RestartCheck::Uptime, Some(uptime), _) => {
-                let left = young_for(uptime, config.max_ttl, config.drift);
+                let left = young_for(uptime, self.config.max_ttl, self.config.drift);
                 if left.is_zero() {
                     self.trust_again(now, node);
                 } else {
@@ -263,16 +257,10 @@ impl Nodes {
     }
 
     /// Keeps a node from voting because its clock has jumped. Returns false if the restart check is off: then the node still votes.
-    pub(super) fn on_clock_jump(
-        &mut self,
-        now: Instant,
-        config: &Config,
-        node: NodeId,
-        by: Duration,
-    ) -> bool {
-        let is_checked = config.restart_check != RestartCheck::Off;
+    pub(super) fn on_clock_jump(&mut self, now: Instant, node: NodeId, by: Duration) -> bool {
+        let is_checked = self.config.restart_check != RestartCheck::Off;
         if is_checked {
-            let term = longest_term(now, config, QuarantineCause::ClockJumped(by));
+            let term = longest_term(now, &self.config, QuarantineCause::ClockJumped(by));
             self.quarantine_by_clock(node, term);
         }
         is_checked
@@ -283,12 +271,11 @@ impl Nodes {
     pub(super) fn prolong(
         &mut self,
         now: Instant,
-        config: &Config,
         node: NodeId,
         end: Instant,
         by: Duration,
     ) -> bool {
-        let mut term = longest_term(now, config, QuarantineCause::ClockFellBehind(by));
+        let mut term = longest_term(now, &self.config, QuarantineCause::ClockFellBehind(by));
         term.until = term.until.min(end + by);
         let goes_on = now < term.until;
         if goes_on {
@@ -310,7 +297,6 @@ impl Nodes {
     pub(crate) fn on_arm_answer(
         &mut self,
         now: Instant,
-        config: &Config,
         node: NodeId,
         command: CommandId,
         answer: Result<ArmReply, CommandError>,
@@ -324,12 +310,12 @@ impl Nodes {
             Ok(ArmReply::OtherMaxTtl(millis)) => {
                 let problem = Problem::OtherMaxTtl {
                     node: Duration::from_millis(millis),
-                    ours: config.max_ttl,
+                    ours: self.config.max_ttl,
                 };
-                self.exclude(node, problem, now + config.max_ttl.as_duration());
+                self.exclude(node, problem, now + self.config.max_ttl.as_duration());
             }
             Ok(ArmReply::Quarantined(left)) => {
-                let left = left + config.drift.over(left);
+                let left = left + self.config.drift.over(left);
                 let cause = QuarantineCause::NotArmed;
                 self.quarantine(node, QuarantineTerm::new(now, cause, left));
             }
@@ -360,11 +346,10 @@ impl Nodes {
     pub(crate) fn on_timeout(
         &mut self,
         now: Instant,
-        config: &Config,
         node: NodeId,
         commands: &mut VecDeque<Command>,
     ) {
-        if config.restart_check == RestartCheck::Strict {
+        if self.config.restart_check == RestartCheck::Strict {
             self.ask_to_arm(node, false, commands);
         } else {
             self.trust_again(now, node);
