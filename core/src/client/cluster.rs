@@ -125,7 +125,7 @@ impl CoreClient {
     /// A node knows no slots. If it is not one of our primaries, ends its connection now and then. It may be a seed whose name
     /// also stands for other servers.
     pub(super) fn leave_empty_seed(&mut self, node: NodeId) {
-        let is_old = |it: &Link| it.is_old_and_idle(self.locks.cx.now, &self.config.timing);
+        let is_old = |it: &Link| it.is_old_and_idle(self.locks.cx.now);
         let is_old = self.links.get(node.index()).is_some_and(is_old);
         if is_old && !self.cluster.primaries.contains(node) {
             let why = "it knows no hash slots: it is in no cluster, or its cluster is not set up";
@@ -176,7 +176,7 @@ impl CoreClient {
             let now = self.locks.cx.now;
             let slots = |out: &mut _| encode::command(out, &slots_reply::COMMAND);
             link.session.send_with(now, request, slots);
-            link.watch(now, &self.config.timing);
+            link.watch(now);
         }
     }
 

@@ -56,7 +56,7 @@ impl CoreClient {
         if !link.deferred.granted.is_empty() && link.deferred.pending_waits == 0 {
             link.ask_for_replicas(now);
         }
-        let recovered = link.has_recovered(now, &self.config.timing);
+        let recovered = link.has_recovered(now);
         if let Some(problem) = found.out_of_step {
             self.drop_requests(node, found.ignored.into_iter());
             self.cut(node, problem);
@@ -70,14 +70,14 @@ impl CoreClient {
             self.cut(node, problem);
             self.connect(node);
         } else if found.ready || recovered {
-            link.succeed(now, &self.config.timing);
-            link.watch(now, &self.config.timing);
+            link.succeed(now);
+            link.watch(now);
             if !self.waits_for_map(node) {
                 self.offer_to_locks(node);
             }
             self.want_slots(now);
         } else if link.phase == LinkPhase::Handshake && link.session.needs_nudges() {
-            link.watch(now, &self.config.timing);
+            link.watch(now);
         }
         if !found.redirects.is_empty() {
             self.follow_redirects(node, found.redirects);
@@ -125,7 +125,7 @@ impl CoreClient {
         {
             // the server or the network was slow during the handshake, or the client was paused
             link.ask_for_time(now);
-            link.watch(now, &self.config.timing);
+            link.watch(now);
         }
     }
 }

@@ -272,13 +272,13 @@ impl CoreClient {
 
     /// The connection is established.
     pub fn handle_connected(&mut self, now: Instant, conn: Conn) {
-        let (now, timing) = (self.locks.advance(now), self.config.timing);
+        let now = self.locks.advance(now);
         if let Some(link) = self.link(conn)
             && link.phase == LinkPhase::Connecting
         {
             link.phase = LinkPhase::Handshake;
             link.session.open(now);
-            link.check_at = link.check_handshake_at(now, &timing);
+            link.check_at = link.check_handshake_at(now);
         }
     }
 
@@ -319,10 +319,10 @@ impl CoreClient {
         let is_refused = self.locks.problem(node).is_some_and(|it| it.is_permanent());
         if link.session.is_ready() {
             link.log_in(now);
-            link.watch(now, &self.config.timing);
+            link.watch(now);
         } else if link.phase == LinkPhase::Waiting && is_refused {
             // the server may accept these; if it has another reason to refuse us, the next handshake shows that again
-            link.fail(now, false, &self.config.timing, &mut self.random);
+            link.fail(now, false, &mut self.random);
             self.locks.handle_node(now, node, NodeState::Connecting);
         }
     }
@@ -719,7 +719,7 @@ impl CoreClient {
             self.locks.cx.busy.insert(node);
         }
         if was_idle {
-            link.watch(now, &self.config.timing);
+            link.watch(now);
         }
         Ok(())
     }
@@ -763,21 +763,21 @@ impl CoreClient {
     }
 
     fn on_link_timeout(&mut self, node: NodeId) {
-        let (now, timing) = (self.locks.cx.now, self.config.timing);
+        let now = self.locks.cx.now;
         let Some(link) = self.links.get_mut(node.index()) else {
             return;
         };
-        if link.is_old_and_idle(now, &timing)
+        if link.is_old_and_idle(now)
             && let Some(problem) = self.locks.problem(node).filter(Problem::is_in_handshake)
         {
             // connect again, because an administrator may have given the user the missing permission
             self.cut(node, problem);
             return self.connect(node);
         }
-        link.ask_for_policy(now, self.locks.cx.nodes.evicts(node), &timing);
+        link.ask_for_policy(now, self.locks.cx.nodes.evicts(node));
         let nudge_at = link.nudge(now);
         let clock_read = self.locks.cx.nodes.clock(node).map(|it| it.at);
-        match link.duty(now, clock_read, &timing) {
+        match link.duty(now, clock_read) {
             LinkDuty::Connect => self.connect(node),
             LinkDuty::Disconnect(reason) => {
                 let problem = Problem::Disconnected(reason.into());
@@ -789,7 +789,7 @@ impl CoreClient {
                 link.ask_for_time(now);
                 // an older command may be pending
                 let since = link.session.waiting_since().unwrap_or(now);
-                link.check_at = since + link.first_check(&timing);
+                link.check_at = since + link.first_check();
                 self.ask_for_membership(node);
             }
             LinkDuty::Probe(next) => {
@@ -837,7 +837,7 @@ impl CoreClient {
         // leases may depend on a server that has just worked, and its operator may undo the change at once
         let is_new_refusal = matches!(problem, Problem::Server(_)) && link.has_just_worked(now);
         let pauses_long = problem.is_permanent() && !is_new_refusal;
-        link.fail(now, pauses_long, &self.config.timing, &mut self.random);
+        link.fail(now, pauses_long, &mut self.random);
         let unanswered = link.session.close();
         self.locks.handle_node(now, node, NodeState::Down(problem));
         self.drop_requests(node, unanswered);

@@ -69,6 +69,7 @@ pub(crate) enum NodeRequest {
 /// The session with one node, and the state of its present connection. A link outlives its connections.
 #[derive(Debug)]
 pub(crate) struct Link {
+    timing: Timing,
     /// The present connection, or the last one; `None` before the first one.
     pub(crate) conn: Option<Conn>,
     /// The address of a node of a cluster. The adapter knows those of other nodes.
@@ -160,6 +161,7 @@ impl Link {
             Session::new(node, config.decode_limits()).waiting_for(config.replication);
         session.needs.cluster = endpoint.is_some();
         Self {
+            timing: config.timing,
             conn: None,
             endpoint,
             session,
@@ -209,9 +211,10 @@ impl Link {
 
     /// Asks for the eviction policy if the last reading is old, because an operator can change it without a restart. Asks more
     /// often while the server `evicts`, so that it votes again soon after the operator has corrected that.
-    pub(crate) fn ask_for_policy(&mut self, now: Instant, evicts: bool, timing: &Timing) {
+    pub(crate) fn ask_for_policy(&mut self, now: Instant, evicts: bool) {
         let heartbeats = if evicts { 1 } else { HEARTBEATS_PER_POLICY };
-        let is_due = self.asked_for_policy + timing.ping_after.saturating_mul(heartbeats) <= now;
+        let is_due =
+            self.asked_for_policy + self.timing.ping_after.saturating_mul(heartbeats) <= now;
         let refusal = self.session.info().cannot_read_info.as_ref();
         let is_forbidden = refusal.is_some_and(|it| it.kind() == ErrorKind::Permanent);
         if is_due
@@ -278,16 +281,10 @@ impl Link {
     }
 
     /// The connection failed. Sets the timer for the next one. A long pause is for a server that will refuse us again.
-    pub(crate) fn fail(
-        &mut self,
-        now: Instant,
-        pauses_long: bool,
-        timing: &Timing,
-        random: &mut Random,
-    ) {
+    pub(crate) fn fail(&mut self, now: Instant, pauses_long: bool, random: &mut Random) {
         // Only a connection that lasts ends the series of failures. Otherwise the client would connect without a pause to a
         // server that hangs up after each handshake.
-        let lasted = self.ready_since + timing.reconnect.longest <= now;
+        let lasted = self.ready_since + self.timing.reconnect.longest <= now;
         if matches!(self.phase, LinkPhase::Ready | LinkPhase::Stalled) && lasted {
             self.failures = 0;
         }
@@ -299,21 +296,23 @@ impl Link {
         self.failures = self.failures.saturating_add(1);
         let pause = if pauses_long {
             // first somebody has to change the server or the client
-            timing.reconnect.pause(u32::MAX).saturating_mul(4)
+            self.timing.reconnect.pause(u32::MAX).saturating_mul(4)
         } else {
-            timing.reconnect.pause(self.failures)
+            self.timing.reconnect.pause(self.failures)
         };
         self.check_at = now + random.jitter(pause);
     }
 
     /// The handshake has succeeded, or the node answers again.
-    pub(crate) fn succeed(&mut self, now: Instant, timing: &Timing) {
+    pub(crate) fn succeed(&mut self, now: Instant) {
         if self.phase == LinkPhase::Handshake {
             (self.ready_since, self.asked_for_policy) = (now, now);
             // If this handshake was slow, the next may be too, and a probe would end it by mistake. Each mistake costs about a
             // second, so allow only one.
-            let began = self.connect_ends.saturating_sub(timing.connect_timeout);
-            let was_slow = began + timing.stall_after < now;
+            let began = self
+                .connect_ends
+                .saturating_sub(self.timing.connect_timeout);
+            let was_slow = began + self.timing.stall_after < now;
             self.handshake_probes = if was_slow { 1 } else { HANDSHAKE_PROBES };
         }
         self.phase = LinkPhase::Ready;
@@ -324,24 +323,24 @@ impl Link {
 
     /// Whether the connection may be replaced by a new one, to learn more about the server: it has lasted for a while, and no
     /// command is pending.
-    pub(crate) fn is_old_and_idle(&self, now: Instant, timing: &Timing) -> bool {
+    pub(crate) fn is_old_and_idle(&self, now: Instant) -> bool {
         self.phase == LinkPhase::Ready
             && self.session.in_flight() == 0
-            && self.ready_since + timing.ping_after <= now
+            && self.ready_since + self.timing.ping_after <= now
     }
 
     /// How soon after a command the timer must check the connection.
-    pub(crate) fn first_check(&self, timing: &Timing) -> Duration {
+    pub(crate) fn first_check(&self) -> Duration {
         if self.session.needs_nudges() {
-            timing.stall_after.min(NUDGE_AFTER)
+            self.timing.stall_after.min(NUDGE_AFTER)
         } else {
-            timing.stall_after
+            self.timing.stall_after
         }
     }
 
     /// Makes sure that the client checks the connection when the answer to a new command is overdue, or earlier.
-    pub(crate) fn watch(&mut self, now: Instant, timing: &Timing) {
-        self.check_at = self.check_at.min(now + self.first_check(timing));
+    pub(crate) fn watch(&mut self, now: Instant) {
+        self.check_at = self.check_at.min(now + self.first_check());
     }
 
     /// Sends a `PING` if the server is silent and may have stopped reading. Returns when to call this again.
@@ -363,12 +362,7 @@ impl Link {
     }
 
     /// What the timer has to do at `now`. `clock_read` is when the client last read the clock of the server.
-    pub(crate) fn duty(
-        &self,
-        now: Instant,
-        clock_read: Option<Instant>,
-        timing: &Timing,
-    ) -> LinkDuty<'_> {
+    pub(crate) fn duty(&self, now: Instant, clock_read: Option<Instant>) -> LinkDuty<'_> {
         match self.phase {
             LinkPhase::Connecting => {
                 let reason = self.timeout_reason.as_deref();
@@ -377,13 +371,13 @@ impl Link {
             LinkPhase::Handshake if self.connect_ends <= now => {
                 LinkDuty::Disconnect(self.session.explain_timeout())
             }
-            LinkPhase::Handshake => self.handshake_health(now, timing),
+            LinkPhase::Handshake => self.handshake_health(now),
             LinkPhase::Waiting => LinkDuty::Connect,
             LinkPhase::Shut => LinkDuty::LookAt(Instant::NEVER),
             LinkPhase::Ready | LinkPhase::Stalled => {
                 // Some answers, such as those to inspections, lack the time. After a long gap, a jump would pass as drift.
                 let read = clock_read.map_or(Instant::NEVER, |at| at.max(self.asked_for_time));
-                match (self.health(now, timing), read + timing.ping_after) {
+                match (self.health(now), read + self.timing.ping_after) {
                     (LinkDuty::LookAt(_), due) if due <= now => LinkDuty::Heartbeat,
                     (LinkDuty::LookAt(at), due) => LinkDuty::LookAt(at.min(due)),
                     (duty, _) => duty,
@@ -394,30 +388,30 @@ impl Link {
 
     /// When to check a handshake that is pending at `now`. A proxy may accept a connection and never serve it. If the node has
     /// worked before, leases may depend on it, so the client probes it before the deadline.
-    pub(crate) fn check_handshake_at(&self, now: Instant, timing: &Timing) -> Instant {
+    pub(crate) fn check_handshake_at(&self, now: Instant) -> Instant {
         if self.handshake_probes > 0 {
-            self.connect_ends.min(now + timing.stall_after)
+            self.connect_ends.min(now + self.timing.stall_after)
         } else {
             self.connect_ends
         }
     }
 
-    fn handshake_health(&self, now: Instant, timing: &Timing) -> LinkDuty<'_> {
+    fn handshake_health(&self, now: Instant) -> LinkDuty<'_> {
         match self.probe_answered_at.map(|at| at + LAST_CHANCE) {
             _ if self.session.has_answered() => LinkDuty::LookAt(self.connect_ends),
             Some(dead_at) if dead_at <= now => LinkDuty::Disconnect(ONLY_THIS_IS_SILENT),
             Some(dead_at) => LinkDuty::LookAt(dead_at.min(self.connect_ends)),
-            None => LinkDuty::Probe(self.check_handshake_at(now, timing)),
+            None => LinkDuty::Probe(self.check_handshake_at(now)),
         }
     }
 
-    fn health(&self, now: Instant, timing: &Timing) -> LinkDuty<'_> {
+    fn health(&self, now: Instant) -> LinkDuty<'_> {
         if self.session.is_unwritten() {
             // a command that is not written yet cannot be overdue
-            return LinkDuty::LookAt(now + timing.stall_after);
+            return LinkDuty::LookAt(now + self.timing.stall_after);
         }
         let Some(since) = self.session.waiting_since() else {
-            let heartbeat_at = self.session.answered() + timing.ping_after;
+            let heartbeat_at = self.session.answered() + self.timing.ping_after;
             return if heartbeat_at <= now {
                 LinkDuty::Heartbeat
             } else {
@@ -427,9 +421,9 @@ impl Link {
         // a slow server that still answers is not silent, however old the next command is
         let silent_since = since.max(self.session.answered());
         // a server is silent while it waits for its replicas
-        let suspect_at = silent_since + timing.stall_after + self.replica_timeout();
-        let cut_at = suspect_at.max(silent_since + timing.stall_limit);
-        let stalled_at = self.stalls_at(since, timing);
+        let suspect_at = silent_since + self.timing.stall_after + self.replica_timeout();
+        let cut_at = suspect_at.max(silent_since + self.timing.stall_limit);
+        let stalled_at = self.stalls_at(since);
         if cut_at <= now {
             LinkDuty::Disconnect("it did not answer for too long")
         } else if stalled_at > now {
@@ -446,7 +440,7 @@ impl Link {
             if probe_at > now {
                 return LinkDuty::LookAt(probe_at.min(cut_at));
             }
-            LinkDuty::Probe((now + timing.stall_after).min(cut_at))
+            LinkDuty::Probe((now + self.timing.stall_after).min(cut_at))
         }
     }
 
@@ -459,15 +453,15 @@ impl Link {
     }
 
     /// Whether a stalled node has answered enough to be used again.
-    pub(crate) fn has_recovered(&self, now: Instant, timing: &Timing) -> bool {
-        let is_recent = |sent| self.stalls_at(sent, timing) > now;
+    pub(crate) fn has_recovered(&self, now: Instant) -> bool {
+        let is_recent = |sent| self.stalls_at(sent) > now;
         self.phase == LinkPhase::Stalled && self.session.waiting_since().is_none_or(is_recent)
     }
 
     /// When a command that was `sent` at this time is overdue. A node that waits for its replicas may use all of the time that it
     /// was given, and its answer must still arrive.
-    fn stalls_at(&self, sent: Instant, timing: &Timing) -> Instant {
-        let usual = sent + timing.stall_after;
+    fn stalls_at(&self, sent: Instant) -> Instant {
+        let usual = sent + self.timing.stall_after;
         if self.deferred.pending_waits == 0 {
             return usual;
         }
@@ -476,6 +470,6 @@ impl Link {
             .session
             .answered()
             .clamp(sent, sent + self.replica_timeout());
-        usual.max(began + self.replica_timeout() + timing.stall_after / 4)
+        usual.max(began + self.replica_timeout() + self.timing.stall_after / 4)
     }
 }
