@@ -157,8 +157,8 @@ pub(crate) enum LinkDuty<'a> {
 
 impl Link {
     pub(crate) fn new(node: NodeConfig, endpoint: Option<Endpoint>, config: &Config) -> Self {
-        let mut session =
-            Session::new(node, config.decode_limits()).waiting_for(config.replication);
+        let mut session = Session::new(node, config.decode_limits());
+        session.needs.replication = config.replication;
         session.needs.cluster = endpoint.is_some();
         Self {
             timing: config.timing,

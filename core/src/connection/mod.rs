@@ -24,7 +24,6 @@ use crate::config::{Credentials, NodeConfig};
 use crate::nodes::server_info::ServerInfo;
 use crate::time::Instant;
 use crate::wire::command::PING;
-use crate::wire::replication::Replication;
 
 /// `HELLO 3`, sent after each unsubscribe so that its reply marks the end of the answer. The push can't mark the end: if a slot
 /// has just moved away, the server sends a `sunsubscribe` push on its own, and may then answer our command with `MOVED` (valkey
@@ -108,13 +107,6 @@ impl<T> Session<T> {
             ready: false,
             answered: Instant::ORIGIN,
         }
-    }
-
-    /// In each handshake, checks whether this user can wait for these replicas; see [`ServerInfo::cannot_wait`].
-    #[must_use]
-    pub const fn waiting_for(mut self, replication: Option<Replication>) -> Self {
-        self.needs.replication = replication;
-        self
     }
 
     /// Sets the credentials for the next handshake.
