@@ -2,7 +2,7 @@
 
 use core::fmt;
 use core::future::{Future, poll_fn};
-use core::pin::{Pin, pin};
+use core::pin::Pin;
 use core::task::{Context, Poll};
 use core::time::Duration;
 use std::sync::Arc;
@@ -236,8 +236,9 @@ impl Guard {
     /// # Errors
     /// The lock was lost before the work was done. This includes a loss during the last step of the work; its result is dropped.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, Lost> {
-        // `select` polls its first future first, so the work makes no step after a loss
-        match select(self.lost(), pin!(work)).await {
+        // `select` polls its first future first, so the work makes no step after a loss. Without the box, this future would have
+        // room for two copies of the work.
+        match select(self.lost(), Box::pin(work)).await {
             Either::Left((lost, _)) => Err(lost),
             // the last step may have taken long, for example because the process was paused
             Either::Right((done, lost)) => lost.now_or_never().map_or(Ok(done), Err),

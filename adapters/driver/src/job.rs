@@ -215,6 +215,8 @@ impl Job {
         self,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<JobRun<T, E>, RunError> {
+        // without the box, this future would have room for three copies of the work
+        let work = Box::pin(work);
         let guard = match self.acquire_within(Duration::MAX).await? {
             JobTurn::DoneElsewhere(again) => return Ok(JobRun::DoneElsewhere(again)),
             JobTurn::Mine(guard) => guard,

@@ -121,6 +121,8 @@ impl Request {
     /// The lock was not acquired, or it was lost before the work was done. If only the release shows the loss, the work has run
     /// to its end; see [`Release::lost`](crate::Release::lost).
     pub async fn run<F: Future>(self, work: F) -> Result<F::Output, RunError> {
+        // without the box, this future would have room for three copies of the work
+        let work = Box::pin(work);
         let guard = self.acquire().await?;
         let done = guard.run(work).await?;
         Ok(guard.release().await.lost.map_or(Ok(done), Err)?)

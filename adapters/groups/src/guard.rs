@@ -3,7 +3,7 @@
 use core::error::Error;
 use core::fmt;
 use core::future::Future;
-use core::pin::{Pin, pin};
+use core::pin::Pin;
 use core::task::{Context, Poll};
 use core::time::Duration;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ impl MultiGuard {
     /// The part that was lost before the work was done.
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, Part<Lost>> {
         // if both are ready, `select` takes the first one, so the work is not polled after a loss
-        match select(self.lost(), pin!(work)).await {
+        match select(self.lost(), Box::pin(work)).await {
             Either::Left((lost, _)) => Err(lost),
             // the lock may have ended while the work was polled, for example in a pause of the process
             Either::Right((done, lost)) => lost.now_or_never().map_or(Ok(done), Err),

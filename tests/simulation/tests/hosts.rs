@@ -2430,6 +2430,27 @@ fn a_job_is_not_done_if_its_key_is_missing_on_a_bare_quorum() {
     assert_eq!(run, Ok(JobRun::DoneUnmarked(())));
 }
 
+/// Otherwise a job with a lock inside it would need nine times the stack of its work.
+#[test]
+fn the_future_of_run_contains_its_work_only_once() {
+    const SIZE: usize = 16_000;
+    let work = || async {
+        let buffer = [0_u8; SIZE];
+        core::future::ready(()).await;
+        Ok::<_, ()>(buffer.len())
+    };
+    let world = Hosts::new(1, 0);
+    let client = world.builder().build().unwrap();
+    let nested = client.job("job").run(client.lock("key").run(work()));
+    assert!(size_of_val(&nested) < SIZE * 3 / 2);
+    let guard = world.run(client.lock("one").acquire()).unwrap();
+    assert!(size_of_val(&guard.run(work())) < SIZE * 3 / 2);
+    let parts = world
+        .run(MultiRequest::new([client.lock("part")]).acquire())
+        .unwrap();
+    assert!(size_of_val(&parts.run(work())) < SIZE * 3 / 2);
+}
+
 /// The work has ended in time. An error could make the caller repeat it.
 #[test]
 fn a_key_that_expires_during_the_release_is_no_loss() {
