@@ -30,8 +30,9 @@ const IN_TRANSIT: Duration = Duration::from_millis(200);
 ///
 /// When the last clone is dropped, and no guard, request, job or semaphore of the client is left, the client releases all locks.
 /// The drop blocks for up to 50 ms, until the releases are sent. If the runtime
-/// [has its own thread](crate::Runtime::has_own_thread), the drop uses the rest of that time to wait for the answers. The client's
-/// task then gives slow nodes up to two seconds to confirm. [`close`](Self::close) waits for them, and returns the nodes that have
+/// [has its own thread](crate::Runtime::has_own_thread), the drop uses the rest of that time to wait for the answers. After a
+/// [job](Self::job), it then also waits until all nodes have the mark, but at most until two seconds after the job. The client's
+/// task gives slow nodes up to two seconds to confirm. [`close`](Self::close) waits for them, and returns the nodes that have
 /// not confirmed.
 #[derive(Clone, Debug)]
 pub struct Client {

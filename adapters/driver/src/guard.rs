@@ -22,13 +22,13 @@ use crate::log;
 use crate::mailbox::{Outcome, Submission};
 use crate::nodes::{AllNames, NodeNames, named};
 use crate::runtime::Alarm;
-use crate::shared::{ClientState, Handle};
+use crate::shared::{ClientState, FLUSH, Handle};
 
 /// A lock that was granted. Dropping the guard releases the lock in the background.
 /// [`release`](Self::release) does the same and returns the result.
 ///
 /// If this is the client's last lock, the drop sends the release itself, because the process may end right afterwards. That can
-/// block for 5 ms. If the drop also closes the [client](crate::Client), it can block for 50 ms more.
+/// block for 5 ms. If the drop also closes the [client](crate::Client), it can block for longer.
 ///
 /// A guard can outlive its lock, because a lease ends by time. Check [`is_held`](Self::is_held) before each step that needs
 /// the lock, or let [`run`](Self::run) stop the work.
@@ -98,7 +98,12 @@ impl Guard {
             return self.release().await;
         }
         let (client, lock) = (&self.handle.state, self.end());
-        client.with_core(|shared, now, _| shared.core.finish(now, lock, span).ok());
+        client.with_core(|shared, now, _| {
+            if !span.is_zero() {
+                shared.marks_due = Some(Instant::now() + FLUSH);
+            }
+            shared.core.finish(now, lock, span).ok()
+        });
         self.released().await
     }
 

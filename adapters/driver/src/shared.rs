@@ -32,7 +32,7 @@ use crate::runtime::Runtime;
 use crate::watched::{Wakers, Watched, locked, try_locked, wake};
 
 /// How long the task waits for confirmed releases after the last handle was dropped.
-const FLUSH: Duration = Duration::from_secs(2);
+pub(crate) const FLUSH: Duration = Duration::from_secs(2);
 
 /// How long the drop of the last handle may block until the releases are sent and confirmed.
 const SEND: Duration = Duration::from_millis(50);
@@ -73,7 +73,10 @@ impl Drop for Handle {
             // If the process ends before it has read the answers, a server may drop the commands that it has not read yet. A task
             // that shares our thread could not read the answers meanwhile.
             if self.state.runtime.has_own_thread() {
-                block_until(ends, || self.state.changes.read(|it| it.closed.is_some()));
+                let marks_due = self.state.lock().marks_due.unwrap_or(ends);
+                block_until(ends.max(marks_due), || {
+                    self.state.changes.read(|it| it.closed.is_some())
+                });
             }
         }
     }
@@ -127,6 +130,9 @@ pub(crate) struct Shared {
     /// The task's last results were for few callers. So the next caller writes its request to the nodes itself, and clears this
     /// flag.
     pub(crate) is_quiet: bool,
+    /// Until when the drop of the last handle waits for the marks of jobs. A key without a release expires, but a missing mark
+    /// stays missing.
+    pub(crate) marks_due: Option<Monotonic>,
     /// The client's task has ended.
     pub(crate) ended: bool,
 }
@@ -162,6 +168,7 @@ impl ClientState {
                 submissions: Vec::new(),
                 runs_at: None,
                 is_quiet: true,
+                marks_due: None,
                 ended: false,
             }),
         }
