@@ -168,6 +168,13 @@ pub(crate) fn done_elsewhere(keys: &Keys, again_in: Duration, is_too_long: bool)
     Line::new(text, fields.with("warning", warning)).urgent_if(is_too_long)
 }
 
+/// Whether the key was gone before its lease ended. Other losses may have come after the command, while `quorlock` was stopped. Only
+/// the keeper knows that.
+pub(crate) fn was_key_gone(release: &Release) -> bool {
+    let cause = release.lost.map(|it| it.cause);
+    matches!(cause, Some(LostCause::KeyMissing | LostCause::Overtaken))
+}
+
 /// A part of the lock was released. `held` is how long it was held, and `extensions` how often it was renewed. `unconfirmed` are
 /// the nodes that have not answered yet, or have refused. `is_mark` says that the release should leave the mark of a job.
 pub(crate) fn released(
@@ -180,9 +187,10 @@ pub(crate) fn released(
     let (verdict, words, until) = match part.told.verdict {
         Verdict::ExpiredEarlier => {
             // without a loss, the nodes may only have delayed the release
-            let why = match part.told.lost {
-                Some(_) => "it was lost before that",
-                None => "its lease had ended when the nodes executed the release",
+            let why = if was_key_gone(&part.told) {
+                "it was lost before that"
+            } else {
+                "its lease had ended when the nodes executed the release"
             };
             let words = format!("too late: {why}, and another client may have held it since");
             ("expired_earlier", words, None)

@@ -237,7 +237,8 @@ async fn session(
     let Ended::Held(status) = ended? else {
         return Ok(Exit::LOST);
     };
-    match release.lost {
+    let mut parts = release.parts.iter();
+    match parts.find(|it| report::was_key_gone(&it.told)) {
         Some(Part { keys, .. }) => Err(Failed::new(
             Exit::LOST,
             format_args!(

@@ -110,7 +110,10 @@ impl Guard {
     /// Wakes the tasks that wait in [`lost`](Self::lost), and returns the id of the lock. This must come before the release is
     /// sent: from then on, another client may hold the lock.
     fn end(&self) -> LockId {
-        self.state.end_and_wake(LostCause::Released)
+        // after a pause, the client's task may not have noticed yet that the validity has ended
+        let now = self.handle.state.now();
+        let loss = self.state.read(|it| it.lost(now));
+        self.state.end_and_wake(loss.unwrap_or(LostCause::Released))
     }
 
     /// Sets [`Grant::waited`]. Code that makes several requests for one guard uses this to report the time of all of them.
@@ -128,16 +131,16 @@ impl Guard {
     async fn released(&mut self) -> Release {
         let client = &self.handle.state;
         let span = log::release_span(self.keys());
-        // `close` has released the lock before this call, so the answers of the nodes show no loss
-        let closed = self.state.read(|it| it.ended == Some(LostCause::Closed));
-        let closed = closed.then(|| Lost {
-            cause: LostCause::Closed,
+        let ended = self.state.read(|it| it.ended);
+        let earlier = ended.filter(|it| *it != LostCause::Released);
+        let earlier = earlier.map(|cause| Lost {
+            cause,
             valid_until: self.valid_until(),
         });
         let Outcome::Released(released, at) =
             poll_fn(|cx| client.outcomes.poll(&self.state, cx)).await
         else {
-            return self.release_without_task(closed);
+            return self.release_without_task(earlier);
         };
         self.is_released = true;
         client.relay.wake_all();
@@ -151,7 +154,7 @@ impl Guard {
         let errors = self.state.read(|it| it.failures().errors.clone());
         Release {
             verdict,
-            lost: lost.or(closed),
+            lost: lost.or(earlier),
             errors: named(&names, errors),
             report: released.report,
             names,
@@ -159,8 +162,8 @@ impl Guard {
         }
     }
 
-    /// The result if the client's task has ended, so that no node's answer is known.
-    fn release_without_task(&self, closed: Option<Lost>) -> Release {
+    /// The result if the client's task has ended, so that no node's answer is known. `earlier` is a loss before the release.
+    fn release_without_task(&self, earlier: Option<Lost>) -> Release {
         let client = &self.handle.state;
         let (now, names) = (client.now(), client.names());
         let has_lost =
@@ -178,7 +181,7 @@ impl Guard {
         };
         Release {
             verdict,
-            lost: self.loss_in(report, now).or(closed),
+            lost: self.loss_in(report, now).or(earlier),
             errors: Vec::new(),
             report,
             names,
@@ -492,9 +495,9 @@ impl fmt::Debug for LostFuture {
 pub struct Release {
     /// The conclusion from the answers of all nodes.
     pub verdict: Verdict<Instant>,
-    /// Set if the nodes did not have the key any more, although the lease had not ended: it was deleted, they have lost it, or
-    /// [`close`](crate::Client::close) has released it. So another client may have had the lock during your work. If you
-    /// release just after [`LostCause::Expired`], a single node without the key may set it, because the client does not wait for all.
+    /// Set if the lock was [not held](Guard::is_held) any more when you released it. Also set if the release has shown that the key
+    /// was gone before the lease ended: it was deleted, or the nodes have lost it. So another client may have had the lock during
+    /// your work. If you release just after [`LostCause::Expired`], the cause may rest on a single node without the key.
     pub lost: Option<Lost>,
     /// The error replies of servers, by the name of the node. After a temporary error, the client may send the release again.
     pub errors: Vec<(String, ServerError)>,

@@ -213,8 +213,7 @@ pub struct MultiRelease {
     /// The worst verdict of all parts. It does not say whether the work was protected. `ExpiredEarlier` counts as the worst, and
     /// may hide that another part is not free yet: see [`parts`](Self::parts).
     pub verdict: Verdict<Instant>,
-    /// The first part whose key was gone before its lease ended; see [`Release::lost`]. To notice that a lease has ended during the
-    /// work, use [`MultiGuard::run`].
+    /// The first part that was lost; see [`Release::lost`].
     pub lost: Option<Part<Lost>>,
     /// The result of each part, in the order of the request.
     pub parts: Vec<Part<Release>>,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
-use quorlock_driver::{Builder, Client, RestartCheck, Runtime, Verdict};
+use quorlock_driver::{Builder, Client, JobRun, LostCause, RestartCheck, Runtime, Verdict};
 use quorlock_smol::SmolRuntime;
 use quorlock_tests::conformance::{Adapter, Background};
 use quorlock_tests::connection::{Connection, keys};
@@ -186,6 +186,40 @@ fn the_drop_of_a_client_with_its_own_thread_waits_for_its_releases() {
         assert!((0..20).any(is_in_time));
         assert_eq!(admin.call(&["GET", "k"]).value().as_bytes(), None);
     }
+}
+
+/// A caller that does not use `run` learns of the loss only from its release. The client's task could not notice it earlier.
+#[tokio::test]
+async fn a_release_after_a_pause_reports_the_loss() {
+    let server = Server::start(&Options::new());
+    let builder = deployed(Builder::new(|| Ok(Arc::new(TokioRuntime::current()?))));
+    let client = builder.nodes([server.url()]).unwrap().build().unwrap();
+    let request = client.lock("k").ttl(Duration::from_secs(1));
+    let guard = request.acquire().await.unwrap();
+    thread::sleep(guard.ttl());
+    let lost = guard.release().await.lost;
+    assert_eq!(lost.map(|it| it.cause), Some(LostCause::Expired));
+}
+
+/// A program that cron starts ends right after its job. No client would write the missing mark later.
+#[test]
+fn the_drop_of_a_client_waits_until_a_distant_node_has_the_mark_of_a_job() {
+    let _turn = turn::take();
+    let [one, two, far] = [(); 3].map(|()| Server::start(&Options::new()));
+    let distant = Proxy::start(far.address());
+    distant.switch_both(Link::Delay(Duration::from_millis(80)));
+    let urls = [one.url(), two.url(), distant.url()];
+    let client = deployed(quorlock_smol::builder())
+        .nodes(urls)
+        .unwrap()
+        .build()
+        .unwrap();
+    let job = client.job("nightly").every(Duration::from_hours(24));
+    let run = smol::block_on(job.run(async { Ok::<_, ()>(()) }));
+    assert_eq!(run, Ok(JobRun::Done(())));
+    drop(client);
+    let left = Connection::to(&far).call(&["TTL", "nightly"]);
+    assert!(left.value().as_int() > Some(3_600), "{left:?}");
 }
 
 /// smol has one reactor for the process. A thread that uses it all the time, and then blocks, leaves it alone for up to 20 ms.

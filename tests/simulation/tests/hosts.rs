@@ -900,8 +900,12 @@ fn a_release_without_a_task_still_reports_a_loss() {
         }
         let release = world.run(guard.release());
         assert_eq!(release.verdict, Verdict::ExpiredEarlier, "{is_deleted}");
-        let cause = is_deleted.then_some(LostCause::KeyMissing);
-        assert_eq!(release.lost.map(|it| it.cause), cause);
+        let cause = if is_deleted {
+            LostCause::KeyMissing
+        } else {
+            LostCause::Abandoned
+        };
+        assert_eq!(release.lost.map(|it| it.cause), Some(cause));
     }
 }
 
