@@ -19,6 +19,7 @@ mod fencing;
 mod guarding;
 mod holding;
 mod inspecting;
+mod recovering;
 mod releasing;
 mod replicas;
 mod several;
