@@ -146,15 +146,21 @@ impl CoreClient {
     /// Asks for the map. Without a connected node, the client tries the seeds again, and asks the first one that is connected.
     pub(super) fn ask_for_slots(&mut self) {
         let now = self.locks.cx.now;
-        let ready = self.ready_nodes();
+        let (ready, failed) = (self.ready_nodes(), self.nodes_with(Link::has_failed));
         let cluster = &mut self.cluster;
         cluster.due = Instant::NEVER;
-        // The map of a former primary that is cut off would lead back to it. So skip it while its successor has time to connect,
-        // but no longer: it may have the only right map.
-        cluster.cut_off_until.retain(|_, until| now < *until);
-        let cut_off: NodeSet = cluster.cut_off_until.keys().copied().collect();
-        let others = ready.difference(cut_off.difference(cluster.primaries));
-        let ready = if others.is_empty() { ready } else { others };
+        // A former primary or a seed may be cut off, and its map would replace a good one. So ask such a node only if there is a
+        // reason to doubt our map.
+        let troubled = cluster
+            .primaries
+            .intersection(failed.union(cluster.in_trouble));
+        let has_doubts = !troubled.is_empty() || !self.locks.cx.topology.knows_all_slots();
+        let own = ready.intersection(cluster.primaries);
+        let ready = if has_doubts || own.is_empty() {
+            ready
+        } else {
+            own
+        };
         let after = |node: &NodeId| cluster.asked.is_none_or(|(asked, _)| *node > asked);
         let Some(node) = ready.iter().find(after).or_else(|| ready.iter().next()) else {
             // a holder keeps its primaries, because they may be back before the seeds
@@ -367,7 +373,6 @@ impl CoreClient {
             self.locks.cx.retarget_releases();
             self.cluster.fallback_seeds.remove(node);
             self.cluster.in_trouble.remove(node);
-            self.cluster.cut_off_until.remove(&node);
             self.cluster.without_map.remove(node);
         }
         all

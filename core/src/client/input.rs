@@ -88,9 +88,7 @@ impl CoreClient {
             self.want_slots(now);
         }
         if found.map_may_be_old {
-            let until = now + self.config.timing.connect_timeout;
             self.cluster.in_trouble.insert(node);
-            self.cluster.cut_off_until.insert(node, until);
         }
         if found.map_may_be_old || found.may_have_moved {
             // ask only after the longest pause, because each new map makes all waiters try again

@@ -31,8 +31,6 @@ pub(crate) struct Cluster {
     pub(crate) ids: BTreeSet<Vec<u8>>,
     /// Nodes that have answered `CLUSTERDOWN`, a redirect that leads nowhere, or no usable map since their last usable one.
     pub(crate) in_trouble: NodeSet,
-    /// Nodes that may be cut off because they have just answered `CLUSTERDOWN` or a redirect that leads nowhere, and until when.
-    pub(crate) cut_off_until: BTreeMap<NodeId, Instant>,
     /// Nodes whose last map was not usable. `CLUSTERDOWN` does not count here: after an outage, the client asks only one node.
     pub(crate) without_map: NodeSet,
     /// How many maps the client has ignored since it last [believed](Self::believes) one.

@@ -264,6 +264,11 @@ impl Link {
         !matches!(self.phase, LinkPhase::Shut | LinkPhase::Waiting)
     }
 
+    /// Whether the node has stalled, or has not worked since its last connection failed.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.phase == LinkPhase::Stalled || self.phase != LinkPhase::Ready && self.failures > 0
+    }
+
     /// Call this when a connection ends. Returns true if a refused password may only mean that it is being changed.
     pub(crate) fn password_may_be_changing(&mut self, now: Instant) -> bool {
         if matches!(self.phase, LinkPhase::Ready | LinkPhase::Stalled) {

@@ -1863,7 +1863,8 @@ fn a_handover_is_repeated_when_its_slot_comes_back() {
     world.client.release(world.now, first).unwrap();
     assert!(world.sent("b").contains(script::HANDOVER.sha));
     want_map(&mut world);
-    tell(&mut world, 1_100, "a");
+    world.to(1_100);
+    world.tell_slots("a", &[(0, 8_191, "b"), (8_192, 16_383, "a")]);
     assert!(world.sent("a").contains(script::ACQUIRE.sha));
     world.sent("b");
     // and it owns the slot of `bar`
@@ -2041,6 +2042,9 @@ fn the_slot_map_is_requested_while_a_node_without_slots_owes_a_reply() {
     world.tell_slots("a", &[(0, 16_383, "a")]);
     assert!(world.find("b").is_some(), "two replies are missing");
     world.receive("b", &DONE.repeat(2));
+    for _ in commands(world.sent("a").as_bytes()) {
+        world.receive("a", DONE);
+    }
     world.to(1_300);
     let asked = world.asker().unwrap();
     world.tell_slots(asked, &[(0, 16_383, "a")]);
@@ -2059,15 +2063,15 @@ fn a_node_without_slots_stays_while_something_is_to_be_sent_to_it() {
     world.client.cancel(world.now, lock);
     assert!(world.sent("b").contains(script::RELEASE.sha));
     world.to(1_100);
-    assert_eq!(world.sent("c"), SLOTS);
+    assert_eq!(world.sent("a"), SLOTS);
     // the release should go to c, but c has no slots according to the map
-    let (b, c) = (world.conn("b"), world.conn("c"));
+    let (a, b) = (world.conn("a"), world.conn("b"));
     let slots = World::slots(&[(0, 8_191, "a"), (8_192, 16_383, "b")]);
     let now = world.now;
     world
         .client
         .handle_input(now, b, World::ask("c").as_bytes());
-    world.client.handle_input(now, c, slots.as_bytes());
+    world.client.handle_input(now, a, slots.as_bytes());
     assert!(world.sent("c").contains(script::RELEASE.sha));
 }
 

@@ -288,3 +288,32 @@ fn failure(seed: u64) -> Option<String> {
 fn the_client_finds_the_right_map_after_any_history() {
     assert_eq!((0..400).find_map(failure), None);
 }
+
+/// The servers 0 to 2 are near primaries, and the others are distant replicas. The client has the map before the first step.
+fn recovers(count: usize, seed: &str, steps: &[Step]) {
+    let mut run = Run::with(Rng::with_seed(0), count, 3, vec![seed.into()]);
+    for (index, server) in run.net.servers.iter_mut().enumerate() {
+        server.round_trip = if index < 3 { 5 } else { 200 };
+    }
+    run.net.run_for(5_000);
+    steps.iter().for_each(|step| run.take(*step));
+    assert!(run.calm_down());
+    assert_eq!(run.check(), Ok(()), "{steps:?}");
+}
+
+/// The old map would make the client drop the new primaries before they have connected, again and again.
+#[test]
+fn a_former_primary_that_is_cut_off_does_not_replace_a_good_map() {
+    for (first, second) in [(0, 1), (1, 0), (1, 2), (2, 1), (0, 2), (2, 0)] {
+        recovers(
+            5,
+            "ip3",
+            &[
+                Step::Remove(first),
+                Step::Pause(3_000),
+                Step::CutOff(second),
+            ],
+        );
+        recovers(5, "ip3", &[Step::CutOff(first), Step::CutOff(second)]);
+    }
+}
