@@ -317,3 +317,36 @@ fn a_former_primary_that_is_cut_off_does_not_replace_a_good_map() {
         recovers(5, "ip3", &[Step::CutOff(first), Step::CutOff(second)]);
     }
 }
+
+/// All primaries still answer, but only with `CLUSTERDOWN` and the old map.
+#[test]
+fn the_seeds_are_tried_again_if_the_cluster_stays_down() {
+    recovers(6, "ip5", &[0, 1, 2].map(Step::CutOff));
+}
+
+/// Two servers are cut off at different times, so their maps name different primaries.
+#[test]
+fn the_seeds_are_tried_again_if_two_old_maps_take_turns() {
+    use Step::{CutOff, Failover, Heal, Kill, Pause};
+    let first = [Kill(4), CutOff(0), Failover(2), Pause(3_000)];
+    let second = [CutOff(1), Kill(2), Kill(3), Heal(4)];
+    recovers(5, "ip4", &[first, second].concat());
+}
+
+/// Other clients may still hold locks in our cluster, and the other cluster would grant them again.
+#[test]
+fn a_cluster_that_is_down_is_not_left_for_another_one_behind_a_seed() {
+    let mut run = Run::with(Rng::with_seed(0), 6, 3, vec!["ip5".into()]);
+    run.net.run_for(5_000);
+    run.take(Step::Remove(5));
+    run.net.servers[5].map = Map {
+        primaries: vec![5; PARTS],
+        addresses: [(5, 5)].into(),
+    };
+    (0..3).for_each(|server| run.take(Step::CutOff(server)));
+    run.net.run_for(run.node_timeout);
+    run.take(Step::Hold(0));
+    run.net.run_for(60_000);
+    let is_grant = |it: &Event| matches!(it, Event::Acquired(_));
+    assert!(!run.net.events.iter().any(is_grant));
+}
