@@ -767,7 +767,7 @@ impl CoreClient {
         let Some(link) = self.links.get_mut(node.index()) else {
             return;
         };
-        if link.is_old_and_idle(now)
+        if link.may_be_replaced(now)
             && let Some(problem) = self.locks.problem(node).filter(Problem::is_in_handshake)
         {
             // connect again, because an administrator may have given the user the missing permission

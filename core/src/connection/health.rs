@@ -334,6 +334,13 @@ impl Link {
             && self.ready_since + self.timing.ping_after <= now
     }
 
+    /// Like [`is_old_and_idle`](Self::is_old_and_idle), but waits only for a while until no command is pending. The connection of
+    /// a client with many locks is never idle.
+    pub(crate) fn may_be_replaced(&self, now: Instant) -> bool {
+        let latest = self.ready_since + self.timing.ping_after + self.timing.ping_after / 5;
+        self.is_old_and_idle(now) || self.phase == LinkPhase::Ready && latest <= now
+    }
+
     /// How soon after a command the timer must check the connection.
     pub(crate) fn first_check(&self) -> Duration {
         if self.session.needs_nudges() {
