@@ -774,6 +774,17 @@ impl CoreClient {
             self.cut(node, problem);
             return self.connect(node);
         }
+        if link.is_old_and_idle(now)
+            && self.locks.cx.nodes.keeps_other_out(link.session.name())
+            && !self.locks.table.holds_lock()
+        {
+            // An old DNS record may have led this node to the server of the other one. A holder stays: after a new lookup, no node
+            // may use that server for `max_ttl`.
+            let why = "another node leads to the same server, so the client connects again";
+            self.cut(node, Problem::Disconnected(why.into()));
+            self.locks.handle_node(now, node, NodeState::Connecting);
+            return self.connect(node);
+        }
         link.ask_for_policy(now, self.locks.cx.nodes.evicts(node));
         let nudge_at = link.nudge(now);
         let clock_read = self.locks.cx.nodes.clock(node).map(|it| it.at);

@@ -96,6 +96,12 @@ impl Nodes {
         })
     }
 
+    /// Whether another node is refused because it leads to the server of the node with this name.
+    pub(crate) fn keeps_other_out(&self, name: &str) -> bool {
+        let mut problems = self.entries.iter().map(|it| &it.problem);
+        problems.any(|it| matches!(it, Some(Problem::SameServer(other)) if **other == *name))
+    }
+
     /// Records the incarnation of a new connection. If the incarnation has changed, forgets the clock of the old one, and returns
     /// when its last connection ended. A quarantine for a wrong clock goes on: a promoted replica lacks the keys that have expired
     /// early on its primary.
