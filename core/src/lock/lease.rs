@@ -12,6 +12,7 @@ use super::fairness::Places;
 use super::next_owner::NextOwner;
 use super::release::{PendingRelease, ReportTo};
 use super::round::{AcquireWindow, RoundAnswer};
+use super::split_vote::patience;
 use crate::cluster::redirect::{RedirectTarget, Redirects};
 use crate::event::{
     AcquireFailure, Acquired, Event, ExtendFailed, Extended, LeaseLost, LeaseLostCause, LockId,
@@ -320,7 +321,7 @@ impl Lease {
     /// A node has answered an acquire after the lock was granted. That still shows whether the node has our key.
     pub(crate) fn on_answer_after_grant(
         &mut self,
-        cx: &Context,
+        cx: &mut Context,
         node: NodeId,
         attempt: u32,
         answer: RoundAnswer,
@@ -328,6 +329,12 @@ impl Lease {
         if attempt != self.won_in {
             // the answer is for an earlier round, whose release will undo any grant
             return;
+        }
+        if cx.nodes.stragglers.contains(node)
+            && cx.now < self.window.from + cx.round_took + patience(cx.round_time())
+        {
+            // a split vote would have waited for this answer
+            cx.nodes.stragglers.remove(node);
         }
         let answer = match answer {
             RoundAnswer::Script(answer) => answer,

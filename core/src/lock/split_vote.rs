@@ -110,8 +110,7 @@ impl Round {
     /// Waits for more answers, up to a few times as long as the first ones took.
     pub(super) fn wait_for_others(&mut self, now: Instant, longest: Duration) {
         if self.split.patience_ends == Instant::NEVER {
-            let patience = self.took(now, longest) * WAIT_FACTOR;
-            self.split.patience_ends = now + patience.max(SHORTEST);
+            self.split.patience_ends = now + patience(self.took(now, longest));
         }
     }
 
@@ -125,6 +124,11 @@ impl Round {
     fn took(&self, now: Instant, longest: Duration) -> Duration {
         now.duration_since(self.started).min(longest)
     }
+}
+
+/// How long a split vote waits for the other nodes, if the first answers `took` this long.
+pub(super) fn patience(took: Duration) -> Duration {
+    (took * WAIT_FACTOR).max(SHORTEST)
 }
 
 /// What to do next in a round with contended nodes, without waiting for the `skipped` nodes. With `None`, the votes decide.

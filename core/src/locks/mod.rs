@@ -605,7 +605,7 @@ impl Locks {
                 acquisition.on_answer(&mut self.cx, node, command, answer)
             }
             Lock::Held(lease) => {
-                lease.on_answer_after_grant(&self.cx, node, command.attempt, answer);
+                lease.on_answer_after_grant(&mut self.cx, node, command.attempt, answer);
                 Next::Stay
             }
             Lock::Lost(_) => Next::Stay,
