@@ -202,6 +202,12 @@ impl Handshake {
             {
                 self.info.cannot_count = Some(error);
             }
+            // the server refuses all writes for now; if it also lacks `GT`, each acquire falls back to a script
+            (HandshakeStep::RaiseScore, Some(error))
+                if matches!(error.code(), "MISCONF" | "NOREPLICAS" | "OOM") =>
+            {
+                self.info.can_raise_scores = true;
+            }
             // `NOSCRIPT` is the expected reply; a permanent error means that the server refuses scripts
             (HandshakeStep::Scripts, Some(error)) if error.kind() == ErrorKind::Permanent => {
                 self.info.cannot_run_scripts = Some(error);
