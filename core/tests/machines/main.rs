@@ -11,6 +11,7 @@
 mod acquiring;
 mod client;
 mod cluster;
+mod cluster_recovery;
 mod commands;
 mod configuring;
 mod connections;
@@ -19,7 +20,7 @@ mod fencing;
 mod guarding;
 mod holding;
 mod inspecting;
-mod recovering;
+mod node_recovery;
 mod releasing;
 mod replicas;
 mod several;

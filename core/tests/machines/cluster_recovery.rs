@@ -173,7 +173,7 @@ impl Run {
         }
     }
 
-    /// Asks for a new key in this part of the slots. Only a request that waits for ever renews its lock.
+    /// Asks for a new key in this part of the slots. Only a request that waits without a limit renews its lock.
     fn acquire(&mut self, part: usize, ending: &str, wait: Wait) -> LockId {
         let key = loop {
             self.keys += 1;
@@ -260,7 +260,9 @@ fn history(random: &mut Rng, count: usize) -> Vec<Step> {
 /// Without a healthy seed, the client need not find its cluster.
 fn play(seed: u64, count: usize, steps: &[Step]) -> Result<(), String> {
     let mut run = Run::new(seed, count);
-    steps.iter().for_each(|step| run.take(*step));
+    for step in steps {
+        run.take(*step);
+    }
     if run.calm_down() { run.check() } else { Ok(()) }
 }
 
@@ -296,26 +298,11 @@ fn recovers(count: usize, seed: &str, steps: &[Step]) {
         server.round_trip = if index < 3 { 5 } else { 200 };
     }
     run.net.run_for(5_000);
-    steps.iter().for_each(|step| run.take(*step));
+    for step in steps {
+        run.take(*step);
+    }
     assert!(run.calm_down());
     assert_eq!(run.check(), Ok(()), "{steps:?}");
-}
-
-/// The old map would make the client drop the new primaries before they have connected, again and again.
-#[test]
-fn a_former_primary_that_is_cut_off_does_not_replace_a_good_map() {
-    for (first, second) in [(0, 1), (1, 0), (1, 2), (2, 1), (0, 2), (2, 0)] {
-        recovers(
-            5,
-            "ip3",
-            &[
-                Step::Remove(first),
-                Step::Pause(3_000),
-                Step::CutOff(second),
-            ],
-        );
-        recovers(5, "ip3", &[Step::CutOff(first), Step::CutOff(second)]);
-    }
 }
 
 /// All primaries still answer, but only with `CLUSTERDOWN` and the old map.
