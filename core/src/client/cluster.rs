@@ -4,7 +4,7 @@
 //! `NOPERM`, if too few replicas answer, and if an idle primary has left the cluster. It asks again, with growing pauses,
 //! until it is connected to the primary of each slot. The pause is never shorter than the first one of
 //! [`Timing::refresh`](crate::Timing). It asks one node at a time, and a different one each time, because one node may know less
-//! than another.
+//! than another. While no primary is in trouble, it asks only primaries.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -18,7 +18,6 @@ use crate::cluster::endpoint::Endpoint;
 use crate::cluster::redirect::{Redirect, RedirectTarget};
 use crate::cluster::slots::SlotMap;
 use crate::cluster::slots_reply::{self, SlotRange, SlotsReply};
-use crate::cluster::topology::Topology;
 use crate::connection::health::{Link, LinkPhase, NodeRequest};
 use crate::nodes::NodeState;
 use crate::nodes::id::{MAX_NODES, NodeId, NodeSet};
@@ -35,40 +34,24 @@ impl CoreClient {
         seeds.into_iter().filter_map(|it| self.find(it)).collect()
     }
 
-    /// Goes back to the seeds if the maps have long been of no use: the client reaches at most half of the slots, or the nodes say
-    /// that their cluster is down. These maps may come from nodes that are cut off. Returns the seeds that must stay although they
-    /// have no slots.
+    /// Goes back to the seeds if each map has long had at most half of the slots on nodes that serve the client. These maps may
+    /// come from nodes that are cut off from their cluster. Returns the seeds that must stay although they have no slots.
     ///
     /// The client stays with its map while it holds a lock, because the map of a seed that is cut off would cost that lock.
-    fn find_seeds_if_stuck(&mut self) -> NodeSet {
-        let (now, timing) = (self.locks.cx.now, &self.config.timing);
-        let reaches_most = self.reaches_most_slots();
+    /// `CLUSTERDOWN` is no reason to go back either: the address of a seed may lead to another cluster by now.
+    fn find_seeds_if_stuck(&mut self, primaries: NodeSet, reaches_most: bool) -> NodeSet {
+        let now = self.locks.cx.now;
         let cluster = &mut self.cluster;
-        let is_down = now < cluster.down_until;
-        // if the former trouble had lasted, the client would have gone on asking
-        if !is_down && cluster.map_asked_at + timing.connect_timeout < now {
+        if reaches_most || self.locks.table.holds_lock() {
             cluster.stuck_since = None;
-        }
-        // a cluster is also down during a failover, which takes its time
-        let patience = if reaches_most {
-            timing.ping_after
-        } else {
-            timing.connect_timeout
-        };
-        if reaches_most && !is_down || self.locks.table.holds_lock() {
-            cluster.stuck_since = None;
-        } else if *cluster.stuck_since.get_or_insert(now) + patience <= now {
+        } else if *cluster.stuck_since.get_or_insert(now) + self.config.timing.connect_timeout
+            <= now
+        {
             let seeds = self.find_seeds();
-            self.cluster.fallback_seeds = seeds.difference(self.cluster.primaries);
+            self.cluster.fallback_seeds = seeds.difference(primaries);
             return seeds;
         }
         NodeSet::EMPTY
-    }
-
-    /// Whether more than half of the slots are on connected nodes whose last map was usable.
-    fn reaches_most_slots(&self) -> bool {
-        let serving = self.ready_nodes().difference(self.cluster.without_map);
-        matches!(&self.locks.cx.topology, Topology::Cluster(map) if map.gives_most_slots_to(serving))
     }
 
     /// The node at this address. Adds it if it is new; `None` if the client has as many nodes as it can have.
@@ -172,12 +155,15 @@ impl CoreClient {
             .primaries
             .intersection(failed.union(cluster.in_trouble));
         let has_doubts = !troubled.is_empty() || !self.locks.cx.topology.knows_all_slots();
-        let own = ready.intersection(cluster.primaries);
-        let ready = if has_doubts || own.is_empty() {
-            ready
-        } else {
-            own
-        };
+        let mut skipped = ready.difference(cluster.primaries);
+        if has_doubts && self.locks.table.holds_lock() {
+            // the map of a former primary whose cluster is down would cost the lock
+            skipped = skipped.intersection(cluster.in_trouble.difference(cluster.without_map));
+        } else if has_doubts {
+            skipped = NodeSet::EMPTY;
+        }
+        let others = ready.difference(skipped);
+        let ready = if others.is_empty() { ready } else { others };
         let after = |node: &NodeId| cluster.asked.is_none_or(|(asked, _)| *node > asked);
         let Some(node) = ready.iter().find(after).or_else(|| ready.iter().next()) else {
             // a holder keeps its primaries, because they may be back before the seeds
@@ -209,16 +195,12 @@ impl CoreClient {
         let ready = self.ready_nodes().difference(node.into());
         let mut seeds = self.config.cluster.iter().flat_map(|it| &it.seeds);
         let is_seed = seeds.any(|seed| self.endpoint(node) == Some(seed));
-        // as long as our cluster answers, an unknown map of such a seed is that of another cluster
-        let is_foreign = self.cluster.fallback_seeds.contains(node)
-            && !self.cluster.is_familiar(&reply)
-            && self.reaches_most_slots();
         let cluster = &mut self.cluster;
         let others = cluster
             .primaries
             .intersection(ready)
             .difference(cluster.in_trouble);
-        if !reply.ranges.is_empty() && !is_foreign {
+        if !reply.ranges.is_empty() {
             if cluster.believes(node, is_seed, &reply, !others.is_empty()) {
                 cluster.in_trouble.remove(node);
                 cluster.without_map.remove(node);
@@ -269,10 +251,11 @@ impl CoreClient {
         let primaries = map.nodes();
         let mut whole = map.is_whole();
         if !primaries.is_empty() {
+            let serving = self.ready_nodes().difference(self.cluster.without_map);
+            let seeds = self.find_seeds_if_stuck(primaries, map.gives_most_slots_to(serving));
             (self.cluster.primaries, self.cluster.ids) = (primaries, reply.ids);
-            self.locks.set_slots(map);
-            let seeds = self.find_seeds_if_stuck();
             self.cluster.map_asked_at = sent;
+            self.locks.set_slots(map);
             // a release waits for the answer of a stalled node; end that connection, so that the release can go to the new
             // primary
             for node in self.locks.cx.stalled_with_moved_releases() {

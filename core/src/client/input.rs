@@ -89,7 +89,6 @@ impl CoreClient {
         }
         if found.map_may_be_old {
             self.cluster.in_trouble.insert(node);
-            self.cluster.down_until = now + self.config.timing.connect_timeout;
         }
         if found.map_may_be_old || found.may_have_moved {
             // ask only after the longest pause, because each new map makes all waiters try again

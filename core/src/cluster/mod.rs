@@ -31,8 +31,6 @@ pub(crate) struct Cluster {
     pub(crate) ids: BTreeSet<Vec<u8>>,
     /// Nodes that have answered `CLUSTERDOWN`, a redirect that leads nowhere, or no usable map since their last usable one.
     pub(crate) in_trouble: NodeSet,
-    /// Until when the last `CLUSTERDOWN`, or the last redirect that leads nowhere, shows that the map does not work.
-    pub(crate) down_until: Instant,
     /// Nodes whose last map was not usable. `CLUSTERDOWN` does not count here: after an outage, the client asks only one node.
     pub(crate) without_map: NodeSet,
     /// How many maps the client has ignored since it last [believed](Self::believes) one.
@@ -50,7 +48,7 @@ pub(crate) struct Cluster {
     /// How many times the client has wanted the map again since it was last connected to the primary of each slot. The pauses
     /// grow with this number.
     pub(crate) attempts: u32,
-    /// Since when the client has been stuck: with each map, it has reached at most half of the slots, or the cluster was down.
+    /// Since when the client has been stuck: with each map, it has reached at most half of the slots.
     pub(crate) stuck_since: Option<Instant>,
     /// The seeds without slots that the client has gone back to for that reason.
     pub(crate) fallback_seeds: NodeSet,

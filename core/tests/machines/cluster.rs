@@ -898,6 +898,37 @@ fn a_former_primary_whose_cluster_is_down_is_not_asked_for_the_map() {
     assert!(maps > 1 && world.find("b").is_some(), "{maps}");
 }
 
+/// Another primary is dead, so the client doubts its map. But the map of `b` would lead the renewals away from `c`.
+#[test]
+fn a_holder_does_not_ask_a_former_primary_whose_cluster_is_down() {
+    let mut world = World::halves();
+    world.acquire("bar", Wait::Try);
+    world.sent("a");
+    world.receive("a", DONE);
+    world.acquire("foo", Wait::Try);
+    world.sent("b");
+    world.receive("b", "-CLUSTERDOWN The cluster is down\r\n");
+    // `b` stays, because it has to answer this
+    world.to(1_990);
+    world.acquire("{foo}2", Wait::Try);
+    let map = [
+        (0, 8_191, "a"),
+        (8_192, 16_000, "c"),
+        (16_001, 16_383, "dead"),
+    ];
+    world.to(2_000);
+    world.tell_slots("a", &map);
+    world.break_off("dead");
+    for millis in (2_010..2_900).step_by(10) {
+        world.to(millis);
+        assert!(!world.sent("b").contains(SLOTS), "at {millis} ms");
+        if world.sent("a").contains(SLOTS) {
+            world.receive("a", &World::slots(&map));
+        }
+    }
+    assert!(world.find("b").is_some());
+}
+
 /// `b` has lost its slots after a `CLUSTERDOWN`. Later it has the only right map, because `a` was reset, and `c` is dead.
 #[test]
 fn a_former_primary_is_asked_again_if_the_others_do_not_help() {
