@@ -8,8 +8,8 @@
 use core::task::Context;
 use core::time::Duration;
 use core::{fmt, mem};
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::thread;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::thread::{self, ThreadId};
 use std::time::Instant as Monotonic;
 
 use bytes::Bytes;
@@ -72,7 +72,8 @@ impl Drop for Handle {
             self.state.flush(ends);
             // If the process ends before it has read the answers, a server may drop the commands that it has not read yet. A task
             // that shares our thread could not read the answers meanwhile.
-            if self.state.runtime.has_own_thread() {
+            let is_task_thread = self.state.task_thread.get() == Some(&thread::current().id());
+            if self.state.runtime.has_own_thread() && !is_task_thread {
                 let marks_due = self.state.lock().marks_due.unwrap_or(ends);
                 block_until(ends.max(marks_due), || {
                     self.state.changes.read(|it| it.closed.is_some())
@@ -101,6 +102,8 @@ pub(crate) struct ClientState {
     pub(crate) outcomes: Outcomes,
     pub(crate) relay: Relay,
     pub(crate) changes: Watched<ClientChanges>,
+    /// The thread on which the client's task has started.
+    pub(crate) task_thread: OnceLock<ThreadId>,
     /// In the order of the core's nodes.
     connections: Mutex<Vec<Transport>>,
     shared: Mutex<Shared>,
@@ -155,6 +158,7 @@ impl ClientState {
             relay: Relay::default(),
             names: Mutex::new(names_of(&core)),
             changes: Watched::default(),
+            task_thread: OnceLock::new(),
             connections: Mutex::new(connections),
             shared: Mutex::new(Shared {
                 core,

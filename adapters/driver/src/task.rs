@@ -385,6 +385,9 @@ impl Future for Driver {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = &mut *self;
+        this.client
+            .task_thread
+            .get_or_init(|| thread::current().id());
         // Other tasks may be about to make requests. If they run first, one write to each node carries all of them.
         // After a long pause, this task does not yield: the others have had their time, and its next poll may come just as late.
         if !this.gathered && !this.is_quiet && this.client.now() < this.turned_at + LONG_PAUSE {

@@ -6,7 +6,7 @@
 )]
 
 use core::time::Duration;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
@@ -220,6 +220,24 @@ fn the_drop_of_a_client_waits_until_a_distant_node_has_the_mark_of_a_job() {
     drop(client);
     let left = Connection::to(&far).call(&["TTL", "nightly"]);
     assert!(left.value().as_int() > Some(3_600), "{left:?}");
+}
+
+/// If that drop waited, it would keep the client's task from writing the mark.
+#[test]
+fn the_drop_of_a_client_on_its_own_thread_does_not_wait() {
+    let server = Server::start(&Options::new());
+    let builder = deployed(quorlock_smol::builder()).nodes([server.url()]);
+    let client = builder.unwrap().build().unwrap();
+    let (runtime, (sender, took)) = (Arc::clone(client.runtime()), mpsc::channel());
+    let task = async move {
+        let job = client.job("nightly").every(Duration::from_hours(24));
+        job.run(async { Ok::<_, ()>(()) }).await.unwrap();
+        let began = Instant::now();
+        drop(client);
+        sender.send(began.elapsed()).unwrap();
+    };
+    runtime.spawn(Box::pin(task));
+    assert!(took.recv().unwrap() < Duration::from_secs(1));
 }
 
 /// smol has one reactor for the process. A thread that uses it all the time, and then blocks, leaves it alone for up to 20 ms.
