@@ -112,8 +112,10 @@ impl Guard {
     fn end(&self) -> LockId {
         // after a pause, the client's task may not have noticed yet that the validity has ended
         let now = self.handle.state.now();
-        let loss = self.state.read(|it| it.lost(now));
-        self.state.end_and_wake(loss.unwrap_or(LostCause::Released))
+        self.state.progress.change(|it| {
+            it.end(it.lost(now).unwrap_or(LostCause::Released));
+            it.id
+        })
     }
 
     /// Sets [`Grant::waited`]. Code that makes several requests for one guard uses this to report the time of all of them.
