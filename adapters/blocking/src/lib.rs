@@ -172,7 +172,7 @@ impl BlockingRequest {
     /// program may exit right afterwards.
     ///
     /// # Errors
-    /// The lock was not acquired, or it was lost before the work was done.
+    /// The lock was not acquired, or it was lost before the release.
     pub fn run<T>(self, work: impl FnOnce(&BlockingGuard) -> T) -> Result<T, RunError> {
         let guard = self.acquire()?;
         let done = guard.run(work);

@@ -168,8 +168,8 @@ pub(crate) fn done_elsewhere(keys: &Keys, again_in: Duration, is_too_long: bool)
     Line::new(text, fields.with("warning", warning)).urgent_if(is_too_long)
 }
 
-/// Whether the key was gone before its lease ended. Other losses may have come after the command, while `quorlock` was stopped. Only
-/// the keeper knows that.
+/// Whether the key was gone before its lease ended. Other losses do not count here: they may have happened after the command
+/// ended, and the keeper decides that.
 pub(crate) fn was_key_gone(release: &Release) -> bool {
     let cause = release.lost.map(|it| it.cause);
     matches!(cause, Some(LostCause::KeyMissing | LostCause::Overtaken))

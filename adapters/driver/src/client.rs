@@ -29,7 +29,7 @@ const IN_TRANSIT: Duration = Duration::from_millis(200);
 /// A client for one group of lock nodes. It is cheap to clone, and all clones are the same client.
 ///
 /// When the last clone is dropped, and no guard, request, job or semaphore of the client is left, the client releases all locks.
-/// The drop blocks for up to 50 ms, until the releases are sent. If the runtime
+/// The drop first blocks for up to 50 ms, until the releases are sent. If the runtime
 /// [has its own thread](crate::Runtime::has_own_thread), the drop uses the rest of that time to wait for the answers. After a
 /// [job](Self::job), it then also waits until all nodes have the mark, but at most until two seconds after the job. The client's
 /// task gives slow nodes up to two seconds to confirm. [`close`](Self::close) waits for them, and returns the nodes that have

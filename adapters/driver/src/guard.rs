@@ -499,7 +499,7 @@ pub struct Release {
     pub verdict: Verdict<Instant>,
     /// Set if the lock was [not held](Guard::is_held) any more when you released it. Also set if the release has shown that the key
     /// was gone before the lease ended: it was deleted, or the nodes have lost it. So another client may have had the lock during
-    /// your work. If you release just after [`LostCause::Expired`], the cause may rest on a single node without the key.
+    /// your work. If the lease has just ended, one node without the key can be enough for [`LostCause::KeyMissing`].
     pub lost: Option<Lost>,
     /// The error replies of servers, by the name of the node. After a temporary error, the client may send the release again.
     pub errors: Vec<(String, ServerError)>,

@@ -118,7 +118,7 @@ impl Request {
     /// ```
     ///
     /// # Errors
-    /// The lock was not acquired, or it was lost before the work was done. If only the release shows the loss, the work has run
+    /// The lock was not acquired, or it was lost before the release. If only the release shows the loss, the work has run
     /// to its end; see [`Release::lost`](crate::Release::lost).
     pub async fn run<F: Future>(self, work: F) -> Result<F::Output, RunError> {
         // without the box, this future would have room for three copies of the work

@@ -76,7 +76,7 @@ pub trait Runtime: Debug + Send + Sync + 'static {
     }
 
     /// Whether the client's task and its connections go on while the threads of the program block. Then the drop of a
-    /// [`Client`](crate::Client) waits briefly for the answers to its releases.
+    /// [`Client`](crate::Client) waits for the answers to its releases: up to 50 ms, or 2 s after a job.
     fn has_own_thread(&self) -> bool {
         false
     }

@@ -778,8 +778,8 @@ impl CoreClient {
             && self.locks.cx.nodes.keeps_other_out(link.session.name())
             && !self.locks.table.holds_lock()
         {
-            // An old DNS record may have led this node to the server of the other one. A holder stays: after a new lookup, no node
-            // may use that server for `max_ttl`.
+            // An old DNS record may have led this node to the server of the other one. A holder does not connect again: if the
+            // name now leads elsewhere, the server with our key is unusable for `max_ttl`.
             let why = "another node leads to the same server, so the client connects again";
             self.cut(node, Problem::Disconnected(why.into()));
             self.locks.handle_node(now, node, NodeState::Connecting);

@@ -334,8 +334,8 @@ impl Link {
             && self.ready_since + self.timing.ping_after <= now
     }
 
-    /// Like [`is_old_and_idle`](Self::is_old_and_idle), but waits only for a while until no command is pending. The connection of
-    /// a client with many locks is never idle.
+    /// Like [`is_old_and_idle`](Self::is_old_and_idle), but after another fifth of `ping_after`, it is true even if commands are
+    /// pending. The connection of a client with many locks is never idle.
     pub(crate) fn may_be_replaced(&self, now: Instant) -> bool {
         let latest = self.ready_since + self.timing.ping_after + self.timing.ping_after / 5;
         self.is_old_and_idle(now) || self.phase == LinkPhase::Ready && latest <= now
