@@ -309,30 +309,9 @@ fn failure(seed: u64) -> Option<String> {
 
 #[test]
 fn the_client_finds_the_right_map_after_any_history() {
-    assert_eq!((0..400).find_map(failure), None);
-}
-
-/// The servers 0 to 2 are near primaries, and the others are distant replicas. The client has the map before the first step.
-fn recovers(count: usize, seed: &str, steps: &[Step]) {
-    let mut run = Run::with(Rng::with_seed(0), count, 3, vec![seed.into()]);
-    for (index, server) in run.net.servers.iter_mut().enumerate() {
-        server.round_trip = if index < 3 { 5 } else { 200 };
-    }
-    run.net.run_for(5_000);
-    for step in steps {
-        run.take(*step);
-    }
-    assert!(run.calm_down());
-    assert_eq!(run.check(), Ok(()), "{steps:?}");
-}
-
-/// Two servers are cut off at different times, so their maps name different primaries.
-#[test]
-fn the_seeds_are_tried_again_if_two_old_maps_take_turns() {
-    use Step::{CutOff, Failover, Heal, Kill, Pause};
-    let first = [Kill(4), CutOff(0), Failover(2), Pause(3_000)];
-    let second = [CutOff(1), Kill(2), Kill(3), Heal(4)];
-    recovers(5, "ip4", &[first, second].concat());
+    // in these, an old map has replaced a good one again and again, or two old maps have taken turns
+    let rare = [1_489, 2_113, 7_966];
+    assert_eq!((0..400).chain(rare).find_map(failure), None);
 }
 
 /// Other clients may still hold locks in our cluster, and the other cluster would grant them again.
