@@ -75,12 +75,9 @@ impl LockState {
         self.progress.update(wakers, |progress| progress.end(cause));
     }
 
-    /// Like [`end`](Self::end), but wakes the waiting tasks itself, and returns the id. The caller must not hold a mutex.
-    pub(crate) fn end_and_wake(&self, cause: LostCause) -> LockId {
-        self.progress.change(|progress| {
-            progress.end(cause);
-            progress.id
-        })
+    /// Like [`end`](Self::end), but wakes the waiting tasks itself. The caller must not hold a mutex.
+    pub(crate) fn end_and_wake(&self, cause: LostCause) {
+        self.progress.change(|progress| progress.end(cause));
     }
 }
 
