@@ -34,7 +34,7 @@ impl CoreClient {
         seeds.into_iter().filter_map(|it| self.find(it)).collect()
     }
 
-    /// Goes back to the seeds if each map has long had at most half of the slots on nodes that serve the client. These maps may
+    /// Goes back to the seeds if the client has long reached at most half of the slots, whichever map it has used. These maps may
     /// come from nodes that are cut off from their cluster. Returns the seeds that must stay although they have no slots.
     ///
     /// The client stays with its map while it holds a lock, because the map of a seed that is cut off would cost that lock.
