@@ -113,7 +113,7 @@ impl Guard {
         // after a pause, the client's task may not have noticed yet that the validity has ended
         let now = self.handle.state.now();
         self.state.progress.change(|it| {
-            it.end(it.lost(now).unwrap_or(LostCause::Released));
+            it.end_at(now, LostCause::Released);
             it.id
         })
     }

@@ -135,6 +135,13 @@ impl LockProgress {
         self.ended.get_or_insert(cause);
     }
 
+    /// Like [`end`](Self::end), but a lock whose validity is over by `now` has expired first. Returns the cause that counts.
+    pub(crate) fn end_at(&mut self, now: Instant, cause: LostCause) -> LostCause {
+        let cause = self.lost(now).unwrap_or(cause);
+        self.end(cause);
+        cause
+    }
+
     /// Returns why the lock has ended by `now`, if it has. A request that the nodes have refused does not count as ended.
     pub(crate) fn lost(&self, now: Instant) -> Option<LostCause> {
         let expired = (self.valid_until <= now).then_some(LostCause::Expired);

@@ -317,9 +317,8 @@ impl ClientState {
         self.with_core(|shared, now, wakers| {
             for state in shared.locks.values() {
                 // an expired lock must end too, because the task may still pass on a renewal
-                let expired = state.read(|progress| progress.lost(now));
-                state.end(expired.unwrap_or(LostCause::Closed), wakers);
-                if expired == Some(LostCause::Expired) {
+                let end = |it: &mut LockProgress| it.end_at(now, LostCause::Closed);
+                if state.progress.update(wakers, end) == LostCause::Expired {
                     // otherwise that renewal would make the core report the release as verified
                     shared.core.expire(now, state.id());
                 }
