@@ -155,13 +155,15 @@ impl CoreClient {
             .primaries
             .intersection(failed.union(cluster.in_trouble));
         let has_doubts = !troubled.is_empty() || !self.locks.cx.topology.knows_all_slots();
-        let mut skipped = ready.difference(cluster.primaries);
-        if has_doubts && self.locks.table.holds_lock() {
+        let without_slots = ready.difference(cluster.primaries);
+        let skipped = if !has_doubts {
+            without_slots
+        } else if self.locks.table.holds_lock() {
             // the map of a former primary whose cluster is down would cost the lock
-            skipped = skipped.intersection(cluster.in_trouble.difference(cluster.without_map));
-        } else if has_doubts {
-            skipped = NodeSet::EMPTY;
-        }
+            without_slots.intersection(cluster.in_trouble.difference(cluster.without_map))
+        } else {
+            NodeSet::EMPTY
+        };
         let others = ready.difference(skipped);
         let ready = if others.is_empty() { ready } else { others };
         let after = |node: &NodeId| cluster.asked.is_none_or(|(asked, _)| *node > asked);
