@@ -8,7 +8,7 @@ use fastrand::Rng;
 use quorlock_core::{AcquireRequest, Event, LockId, Ttl, Wait};
 
 use crate::support::cluster::World;
-use crate::support::servers::{Map, Network, PARTS, Power, Server, part_of};
+use crate::support::cluster_servers::{Map, Network, PARTS, Power, Server, part_of};
 use crate::support::{at, millis};
 
 /// A step of a history. One that makes no sense at its time does nothing, so any step can be left out.

@@ -14,7 +14,7 @@ use quorlock_core::{
 };
 use quorlock_resp::DecodeLimits;
 
-use crate::support::wire::{HELLO, NO_TIME, RUN, Wire, commands, info};
+use crate::support::wire::{HELLO, NO_TIME, RUN, Wire, bulk, commands, info};
 use crate::support::{Said, TTL, World, at, config, failed, failure, millis, node};
 
 const NOAUTH: &str = "-NOAUTH Authentication required.\r\n";
@@ -77,7 +77,7 @@ fn serve_policy(wire: &mut Wire, end: u64, policy: &str) -> Vec<u64> {
         for command in commands(wire.sent().as_bytes()) {
             if command == ["INFO", "memory"] {
                 asked.push(second);
-                wire.receive(&format!("${}\r\n{memory}\r\n", memory.len()));
+                wire.receive(&bulk(&memory));
             } else {
                 wire.receive(NO_TIME);
             }

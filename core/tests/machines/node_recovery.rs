@@ -11,7 +11,7 @@ use quorlock_core::{
     Wait,
 };
 
-use crate::support::wire::{HELLO, commands, written};
+use crate::support::wire::{HELLO, bulk, commands, written};
 use crate::support::{EPOCH, Said, TTL, World, at, config, held, millis, node};
 
 /// A server that grants every lock.
@@ -25,7 +25,6 @@ struct Server {
 impl Server {
     fn reply(&self, index: usize, ms: u64, command: &[String]) -> String {
         let us = EPOCH + ms * 1_000;
-        let bulk = |text: &str| format!("${}\r\n{text}\r\n", text.len());
         let line = command.join(" ");
         if let Some((_, error)) = self.refuses.filter(|(it, _)| line.starts_with(it)) {
             return format!("-{error}\r\n");

@@ -1,7 +1,7 @@
 //! Locks whose commands a test answers at exact times.
 
 pub(crate) mod cluster;
-pub(crate) mod servers;
+pub(crate) mod cluster_servers;
 pub(crate) mod told;
 pub(crate) mod wire;
 

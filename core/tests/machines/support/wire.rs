@@ -201,3 +201,8 @@ pub(crate) fn info_with(run_id: &str, line: &str, time: &str) -> String {
     let (server, memory) = (info(&text), info(memory));
     format!("{server}{memory}:0\r\n{time}{loaded}{TRIALS}")
 }
+
+/// A bulk string.
+pub(crate) fn bulk(text: &str) -> String {
+    format!("${}\r\n{text}\r\n", text.len())
+}

@@ -9,7 +9,7 @@ use quorlock_core::{Config, Conn, CoreClient, Event, Instant, Output};
 
 use super::at;
 use super::cluster::DONE;
-use super::wire::{HELLO, commands, info, written};
+use super::wire::{HELLO, NO_TIME, bulk, commands, info, written};
 
 /// The slots are divided into this many parts, which move as a whole.
 pub(crate) const PARTS: usize = 8;
@@ -238,7 +238,7 @@ impl Network {
             "CLIENT" => return ":0\r\n".into(),
             "CLUSTER" => return map.encode(),
             "INFO" => return bulk("maxmemory:0\r\nmaxmemory_policy:noeviction\r\n"),
-            "TIME" => return "-ERR no time\r\n".into(),
+            "TIME" => return NO_TIME.into(),
             "SUNSUBSCRIBE" => return push(0),
             "SSUBSCRIBE" => (&command[1], push(1)),
             _ if command[1] == script::RELEASE.sha => (&command[3], ":1\r\n".into()),
@@ -280,8 +280,4 @@ impl Map {
         let entries: String = self.primaries.iter().enumerate().map(entry).collect();
         format!("*{}\r\n{entries}", self.primaries.len())
     }
-}
-
-fn bulk(text: &str) -> String {
-    format!("${}\r\n{text}\r\n", text.len())
 }
