@@ -843,15 +843,8 @@ impl Acquisition {
         }
         cx.learn_from(&round);
         self.waits_since = cx.now;
-        if let Some(waiter) = self.waiter_id()
-            && reason == AcquireFailure::Unreachable
-            && !self
-                .history()
-                .refusers(&round, |it| it.problem.is_permanent())
-                .is_empty()
-        {
-            // clients with other permissions may win during our pause
-            self.queue_again(cx, waiter.rank());
+        if reason == AcquireFailure::Unreachable {
+            self.let_others_pass(cx, &round);
         }
         let history = self.history_mut();
         // If we got some votes, we may have split them with a rival. On a slow network, assume that even without votes: in the
@@ -869,6 +862,31 @@ impl Acquisition {
             self.back_off(cx, reason)
         } else {
             Next::Subscribe(reason)
+        }
+    }
+
+    /// Too many nodes have failed in this round. Other clients may still be able to win, so a fair waiter must not keep them from it.
+    fn let_others_pass(&mut self, cx: &mut Context, round: &Round) {
+        let Some(rank) = self.waiter_id().map(WaiterId::rank) else {
+            return;
+        };
+        let history = self.history_mut();
+        let errors = history.refusers(round, |it| matches!(it.problem, Problem::Server(_)));
+        let lacks_replicas = |node| history.missing_replicas(cx, node).is_some();
+        // if all nodes have answered with errors, the waiter has taken no key
+        let may_have_key = !errors.is_empty() && errors != round.asked;
+        let is_in_the_way = may_have_key || round.failed.iter().any(lacks_replicas);
+        let lacks_permission = !history
+            .refusers(round, |it| it.problem.is_permanent())
+            .is_empty();
+        if lacks_permission {
+            // clients with other permissions may win during our pause
+            self.queue_again(cx, rank);
+        } else if is_in_the_way
+            && history.failures.add(cx, round)
+            && let Some(now_us) = cx.queue_time(&self.request.keys)
+        {
+            self.queue_again(cx, rank.max(now_us));
         }
     }
 

@@ -1,4 +1,4 @@
-//! Notices a waiter that is too far from the nodes to win a round, and moves it back in the fair queue.
+//! Notices a waiter that can't win a round, and moves it back in the fair queue. It is too far from the nodes, or needs a failing one.
 //!
 //! A round may take half of the lease. If a quorum needs longer to answer, the waiter can't win. But its commands still renew its
 //! places. If it stayed first in the queue, other clients would hardly ever get the lock.
@@ -6,6 +6,9 @@
 //! A frozen node also makes rounds time out, and that must not change the order. So one late answer only marks the node as slow.
 //! The waiter moves back if another round times out after that, and the node is late again. It gets its old rank again when a
 //! quorum answers in time. A node that waits for missing replicas is late for all clients, so its answers do not count.
+//!
+//! Errors and missing replicas usually hit all clients too. But other clients may need fewer replicas, or reach other nodes. So after
+//! a [`FailureStreak`] of some seconds, a waiter goes to the end of the queue each time that it fails.
 
 use super::context::Context;
 use super::round::Round;
@@ -71,5 +74,34 @@ impl LateAnswers {
         let new_rank = cx.nodes.clock(node)?.at_least(cx.now + delay);
         self.former_rank.get_or_insert(rank);
         Some(new_rank)
+    }
+}
+
+/// Rounds in which a waiter may have taken the key, but has lost because of errors or missing replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct FailureStreak {
+    /// The end of the first such round.
+    first: Instant,
+    /// The end of the last such round.
+    last: Instant,
+}
+
+impl FailureStreak {
+    pub(super) const NONE: Self = Self {
+        first: Instant::NEVER,
+        last: Instant::ORIGIN,
+    };
+
+    /// Adds a round that ends now. Returns true if the streak has lasted for `round_timeout`. A gap of that length begins a new one.
+    pub(super) fn add(&mut self, cx: &Context, round: &Round) -> bool {
+        let limit = cx.config.timing.round_timeout;
+        let goes_on = round.started < self.last + limit;
+        self.first = if goes_on {
+            self.first.min(cx.now)
+        } else {
+            cx.now
+        };
+        self.last = cx.now;
+        self.first + limit <= round.started
     }
 }

@@ -430,6 +430,55 @@ fn a_waiter_without_a_permission_has_no_place_during_its_pauses() {
     }
 }
 
+/// Lets node 0 grant a round, and node 1 give this answer. Returns whether the waiter has moved back after it.
+fn moves_back(world: &mut World, round: &mut Command, answer: &Said) -> bool {
+    let before = turn(round).text();
+    world.answer(0, round, Said::Done);
+    world.answer(1, round, answer.clone());
+    (*round, _) = next_round(world);
+    turn(round).text()[..16] > before[..16]
+}
+
+/// Other clients may reach the third node, or need no replicas.
+#[test]
+fn a_waiter_moves_back_if_errors_or_missing_replicas_last_for_a_round_timeout() {
+    let limit = config(3).timing.round_timeout;
+    for answer in [
+        failed("OOM full"),
+        Said::TooFewReplicas { got: 0, wanted: 1 },
+    ] {
+        let (mut world, _, _) = waiting(3);
+        world.down(2);
+        let (mut round, _) = next_round(&mut world);
+        // the second streak begins anew, because the waiter has had no such failure for a while
+        for _ in 0..2 {
+            let began = world.now;
+            while world.now < began + limit {
+                assert!(!moves_back(&mut world, &mut round, &answer), "{answer:?}");
+            }
+            for _ in 0..3 {
+                assert!(moves_back(&mut world, &mut round, &answer), "{answer:?}");
+            }
+            let began = world.now;
+            while world.now < began + limit {
+                assert!(!moves_back(&mut world, &mut round, &held(LEFT)));
+            }
+        }
+    }
+}
+
+/// Such a waiter takes no key, so it holds up no other client.
+#[test]
+fn a_waiter_keeps_its_rank_while_all_nodes_refuse_to_write() {
+    let (mut world, _, name) = waiting(1);
+    let end = world.now + 3 * config(1).timing.round_timeout;
+    while world.now < end {
+        let (round, _) = next_round(&mut world);
+        assert_eq!(turn(&round), name);
+        world.answer(0, &round, failed("OOM full"));
+    }
+}
+
 /// The waiter gets no messages, and its pauses are longer than a place lasts.
 #[test]
 fn a_waiter_without_messages_renews_its_places() {

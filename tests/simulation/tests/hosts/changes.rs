@@ -6,9 +6,10 @@ use std::env;
 use std::sync::{Arc, Mutex};
 
 use quorlock_driver::{
-    AcquireError, Client, Fairness, Fencing, FencingToken, Guard, JobRun, Quorum, RestartCheck,
-    RunError, Ttl,
+    AcquireError, Client, Fairness, Fencing, FencingToken, Guard, JobRun, Quorum, Replication,
+    RestartCheck, RunError, Ttl,
 };
+use quorlock_groups::Semaphore;
 use quorlock_simulation::hosts::Hosts;
 
 const HOSTS: usize = 3;
@@ -82,6 +83,7 @@ fn client(world: &Hosts, host: usize, settings: &str) -> (Client, Duration) {
         match word {
             "max_ttl" => builder = builder.max_ttl(Ttl::from_millis(10_000)),
             "ttl" => ttl = 10 * SECOND,
+            "replicas" => builder = builder.replicas(Replication::new(1)),
             "strict" => builder = builder.restart_check(RestartCheck::Strict),
             "fair" => builder = builder.fairness(Fairness::QUEUE),
             "unfenced" => builder = builder.fencing(Fencing::Off),
@@ -294,4 +296,32 @@ fn a_host_that_is_cut_off_from_the_only_mark_does_not_run_the_job() {
         world.partition(address(1, 0), 15 * SECOND);
         assert_eq!([first.await, second.await], ["runs", "may be done"]);
     });
+}
+
+/// The nodes have no replicas, so the old clients never win. They have asked first, and each of their tries takes the key for a while.
+#[test]
+fn waiters_that_lack_replicas_let_a_client_without_that_setting_pass() {
+    for (nodes, waiters) in [("a", 1), ("a", 2), ("a", 8), ("abc", 2), ("abc", 8)] {
+        for permits in [1, 2] {
+            // these nodes answer `WAIT` at once, so the round trip stands for its timeout
+            let world = Hosts::new(NODES, 0).distant(&[200; NODES]);
+            let wait = |settings: &str| {
+                let (client, ttl) = client(&world, 0, &format!("{nodes} max_ttl ttl{settings}"));
+                let permits = Semaphore::new(&client, "key", permits).ttl(ttl);
+                async move { permits.acquire_within(120 * SECOND).await }
+            };
+            let _old: Vec<_> = (0..waiters)
+                .map(|_| world.spawn(wait(" replicas")))
+                .collect();
+            super::pass(&world, 2 * SECOND);
+            let granted = world.run(wait("")).map(|_| world.time());
+            let is_soon = granted
+                .as_ref()
+                .is_ok_and(|at| *at < (waiters + 1) * 6 * SECOND);
+            assert!(
+                is_soon,
+                "{nodes}, {waiters} waiters, {permits} permits: {granted:?}"
+            );
+        }
+    }
 }
