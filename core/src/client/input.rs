@@ -65,7 +65,7 @@ impl CoreClient {
         } else if let Some(error) = found.unavailable {
             // the name of the node may lead to another server by now, or a later handshake finds this one usable again
             self.cut(node, Problem::Server(error));
-        } else if let Some(problem) = found.solved {
+        } else if let Some(problem) = found.may_be_solved {
             // only a new handshake can tell whether the node may vote
             self.cut(node, problem);
             self.connect(node);
@@ -158,8 +158,8 @@ struct Found {
     slots: Option<(Instant, Option<SlotsReply>)>,
     /// The reply to [`NodeRequest::Membership`].
     own_map: Option<SlotsReply>,
-    /// The former problem of the node, if an operator has turned eviction off.
-    solved: Option<Problem>,
+    /// The problem of a node that has evicted keys, if a new connection may find it usable.
+    may_be_solved: Option<Problem>,
     /// The node is of no use for a while.
     unavailable: Option<ServerError>,
     /// Why later replies on this connection may belong to other commands.
@@ -235,21 +235,23 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads the reply to `INFO memory`. A server that has begun to evict keys gets no vote on new locks. Its connection stays, so
-    /// that holders can renew their leases.
+    /// Reads the reply to `INFO memory`. A server that has begun to evict keys gets no vote on new locks. Its connection stays
+    /// while the client holds a lock, for the renewals. After that the client connects again, because the name of the node may lead
+    /// to another server by now.
     fn read_policy(&mut self, value: Value<'_>) {
         let Some(info) = value.as_bytes().filter(|_| !self.locks.is_closed()) else {
             return;
         };
-        let (node, nodes) = (self.node, &mut self.locks.cx.nodes);
-        if let Some(policy) = eviction(info) {
-            self.found.may_have_moved = true;
-            if !nodes.evicts(node) {
-                nodes.exclude(node, Problem::Evicts(printable(policy)), Instant::NEVER);
-                self.locks.on_node_change(node, None);
+        let (node, policy) = (self.node, eviction(info));
+        self.found.may_have_moved |= policy.is_some();
+        if self.locks.cx.nodes.evicts(node) {
+            if policy.is_none() || !self.locks.table.holds_lock() {
+                self.found.may_be_solved = self.locks.problem(node);
             }
-        } else if nodes.evicts(node) {
-            self.found.solved = self.locks.problem(node);
+        } else if let Some(policy) = policy {
+            let problem = Problem::Evicts(printable(policy));
+            self.locks.cx.nodes.exclude(node, problem, Instant::NEVER);
+            self.locks.on_node_change(node, None);
         }
     }
 

@@ -92,17 +92,16 @@ fn a_server_loses_its_vote_while_an_operator_has_turned_on_eviction() {
     assert_eq!(serve_policy(&mut wire, 60, "noeviction"), [60]);
     assert_eq!(wire.client.problem(wire.now, node(0)), None);
 
-    assert_eq!(serve_policy(&mut wire, 140, "volatile-lru"), [120, 135]);
+    assert_eq!(serve_policy(&mut wire, 130, "volatile-lru"), [120]);
     let evicts = Problem::Evicts("volatile-lru".into());
     assert_eq!(wire.client.problem(wire.now, node(0)), Some(evicts));
-    // holders need the connection for their renewals
     assert_eq!(wire.asked(), None);
     wire.events();
     wire.acquire();
     assert_eq!(wire.sent(), "");
     assert_matches!(wire.events()[..], [Event::AcquireFailed(_)]);
 
-    assert_eq!(serve_policy(&mut wire, 150, "noeviction"), [150]);
+    assert_eq!(serve_policy(&mut wire, 135, "noeviction"), [135]);
     assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
     wire.connect();
     wire.sent();

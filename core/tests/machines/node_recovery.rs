@@ -18,6 +18,7 @@ use crate::support::{EPOCH, Said, TTL, World, at, config, held, millis, node};
 #[derive(Clone, Default)]
 struct Server {
     is_down: bool,
+    evicts: bool,
     /// It answers commands that begin with the first text with this error.
     refuses: Option<(&'static str, &'static str)>,
 }
@@ -34,6 +35,7 @@ impl Server {
             "INFO" if command[1] == "server" => bulk(&format!(
                 "run_id:{index:040}\r\nuptime_in_seconds:9999\r\nserver_time_usec:{us}\r\n"
             )),
+            "INFO" if self.evicts => bulk("maxmemory:1\r\nmaxmemory_policy:allkeys-lru\r\n"),
             "INFO" => bulk("maxmemory:0\r\nmaxmemory_policy:noeviction\r\n"),
             "TIME" => {
                 let [seconds, rest] = [us / 1_000_000, us % 1_000_000].map(|it| it.to_string());
@@ -198,6 +200,27 @@ fn a_server_under_two_names_costs_no_try_and_no_lock() {
     let first = net.open[0];
     net.run(60_000);
     assert_eq!(net.open[0], first);
+}
+
+/// The client sends no write to a server that evicts keys. So no error shows that a failover has made it a replica.
+#[test]
+fn a_client_leaves_a_server_that_evicts_keys_unless_it_holds_a_lock() {
+    let mut net = Net::new(1);
+    net.servers.push(Server::default());
+    net.run(100);
+    net.acquire();
+    net.run(100);
+    let Some(Event::Acquired(held)) = net.events.pop() else {
+        panic!("the lock is free");
+    };
+    (net.servers[0].evicts, net.names[0]) = (true, 1);
+    let first = net.open[0];
+    net.run(200_000);
+    assert_matches!(net.problem(0), Some(Problem::Evicts(_)));
+    assert_eq!(net.open, [first]);
+    net.client.release(at(net.ms), held.lock).unwrap();
+    net.run(20_000);
+    assert_matches!(net.try_once(), Event::Acquired(_));
 }
 
 /// The renewals of many locks leave no moment without a pending command.
