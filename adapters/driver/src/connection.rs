@@ -1,10 +1,10 @@
 //! The connection to one node: its socket, its buffers and its credentials.
 
 use core::future::poll_fn;
+use core::mem;
 use core::panic::AssertUnwindSafe;
 use core::task::{Context, Poll};
 use core::time::Duration;
-use core::{mem, slice};
 use std::collections::VecDeque;
 use std::io;
 use std::panic::catch_unwind;
@@ -15,7 +15,7 @@ use bytes::{Buf, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
 use quorlock_core::{Backoff, Conn, CoreClient, Credentials, Output};
 
-use crate::address::{Lookups, Rotation};
+use crate::address::Rotation;
 use crate::log;
 use crate::runtime::{Runtime, Stream, within, write_all};
 use crate::target::{AttemptHistory, Moved, Target};
@@ -125,17 +125,10 @@ struct TransportEvents {
 
 impl Transport {
     pub(crate) fn new(target: Target, in_cluster: bool, largest_reply: usize) -> Self {
-        let lookups = match &target {
-            // each server of a cluster redirects to the right one
-            Target::Fixed(name) if in_cluster => Lookups::rotating(slice::from_ref(name)),
-            // another server would not know the locks of this node
-            Target::Fixed(_) => Lookups::default(),
-            Target::Watched(it) => Lookups::rotating(&it.sentinels),
-        };
         Self {
             conn: None,
+            history: AttemptHistory::new(&target, in_cluster),
             target,
-            history: AttemptHistory::new(lookups),
             rotation: Rotation::default(),
             state: SocketState::Down,
             moved: None,

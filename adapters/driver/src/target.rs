@@ -6,10 +6,10 @@
 use core::cmp::{Ordering, Reverse};
 use core::fmt;
 use core::future::{pending, poll_fn};
-use core::mem;
 use core::pin::pin;
 use core::task::{Context, Poll, ready};
 use core::time::Duration;
+use core::{mem, slice};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -62,6 +62,9 @@ const READS: usize = 64;
 /// What to do if the port in a URL has no TLS.
 const CHANGE_URL: &str = "use redis:// or redis+sentinel://";
 
+/// What to do if the port of a cluster's node has no TLS. The address may come from a URL or from the cluster.
+const CHANGE_CLUSTER: &str = "use redis://, or let the cluster announce its TLS ports (start the servers with tls-cluster yes)";
+
 /// What to do if the port of a primary has no TLS. The sentinels have answered with TLS, so the URL is right.
 const CHANGE_SENTINELS: &str = "let the sentinels watch the TLS port, and set tls-replication yes";
 
@@ -83,12 +86,21 @@ pub(crate) struct AttemptHistory {
     newest: NewestPrimary,
     open: OpenQuestions,
     lookups: Lookups,
+    in_cluster: bool,
 }
 
 impl AttemptHistory {
-    pub(crate) fn new(lookups: Lookups) -> Self {
+    pub(crate) fn new(target: &Target, in_cluster: bool) -> Self {
+        let lookups = match target {
+            // each server of a cluster redirects to the right one
+            Target::Fixed(name) if in_cluster => Lookups::rotating(slice::from_ref(name)),
+            // another server would not know the locks of this node
+            Target::Fixed(_) => Lookups::default(),
+            Target::Watched(it) => Lookups::rotating(&it.sentinels),
+        };
         Self {
             lookups,
+            in_cluster,
             ..Self::default()
         }
     }
@@ -145,7 +157,12 @@ impl Target {
         let lookups = &history.lookups;
         let sentinels = match self {
             Self::Fixed(at) => {
-                let (stream, rotation) = connect(runtime, lookups, at, CHANGE_URL, on_step).await?;
+                let advice = if history.in_cluster {
+                    CHANGE_CLUSTER
+                } else {
+                    CHANGE_URL
+                };
+                let (stream, rotation) = connect(runtime, lookups, at, advice, on_step).await?;
                 return Ok((stream, rotation, None));
             }
             Self::Watched(sentinels) => sentinels,
@@ -347,6 +364,7 @@ impl Sentinels {
             newest,
             open,
             lookups,
+            ..
         } = history;
         open.begin_attempt(runtime.now());
         let listen = |(place, address): (usize, &Address)| {

@@ -468,6 +468,21 @@ fn a_sentinel_that_names_a_port_without_tls_gets_the_blame() {
     assert_complaint(&url, settings(&certificates), "tls-replication yes");
 }
 
+/// The URL is right, but Redis 7.0 announces the plain port unless it has `tls-cluster yes`.
+#[test]
+fn a_cluster_that_names_a_port_without_tls_gets_the_blame() {
+    let (certificates, port) = (Certificates::new(None), ports::free());
+    let options = certificates.secure(Options::new().with_line("cluster-enabled yes"), port);
+    let options = options.with_line(format!("cluster-port {}", ports::free()));
+    let server = Server::start_young(&options.with_binary(Make::Redis7.program().unwrap()));
+    Connection::to(&server).add_slots(0..16_384);
+    let builder = quorlock_tokio::builder().tls(settings(&certificates));
+    let builder = builder.cluster([format!("rediss://127.0.0.1:{port}")]);
+    let client = builder.unwrap().build().unwrap();
+    let error = block_on(client.lock("key").acquire_within(SOON)).unwrap_err();
+    assert!(error.to_string().contains("tls-cluster yes"), "{error}");
+}
+
 #[test]
 fn the_nodes_of_a_cluster_are_found_over_tls() {
     let certificates = Certificates::new(None);
