@@ -85,8 +85,11 @@ fn start(
             None if ttl == TTL_MIN => format!("the shortest lease, {ttl:?},"),
             None => format!("--ttl {ttl:?}"),
         };
-        let can_lower = args.ticket.is_none() && max >= TTL_MIN;
-        let advice = if can_lower { "lower --ttl, or " } else { "" };
+        let advice = match args.ticket {
+            Some(_) => "drop the ticket if it is from before --max-ttl was lowered, or ",
+            None if max >= TTL_MIN => "lower --ttl, or ",
+            None => "",
+        };
         return Err(Failed::usage(format_args!(
             "{lease} is longer than --max-ttl {max:?}, the longest lease of any client of these \
              nodes: {advice}raise --max-ttl on all clients (QUORLOCK_MAX_TTL)"

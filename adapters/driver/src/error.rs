@@ -323,11 +323,11 @@ impl Refusal {
             Some(Some(left)) if self.had_ticket => {
                 format!("if the ticket lasts that long, try again in {left:.1?}")
             }
-            Some(Some(left)) => format!("try again in {left:.1?}"),
-            Some(None) => "check the clocks of the servers".to_owned(),
+            Some(Some(left)) => format!("try again in {left:.1?}, or wait longer"),
+            Some(None) => "check the clocks of the servers, or wait longer".to_owned(),
             None => return "too few nodes can be used".to_owned(),
         };
-        format!("a quorum needs a node that is in quarantine: {advice}, or wait longer")
+        format!("a quorum needs a node that is in quarantine: {advice}")
     }
 
     /// The quarantine after which a quorum of nodes has no problem. `None` if the end of no quarantine changes that.
