@@ -128,6 +128,11 @@ fn report(list: bool) {
         names.any(|name| name == "quorlock_core::client::CoreClient::acquire"),
         "the methods are missing: adapt `plain_name` to the names that this compiler writes"
     );
+    let mut names = files.values().flatten();
+    assert!(
+        names.any(|name| name.ends_with("NodeSet::contains")),
+        "small functions are missing, so the core was optimised: use `cargo run` with the dev profile"
+    );
     let functions: usize = files.values().map(BTreeSet::len).sum();
     if list {
         for (file, functions) in &files {
