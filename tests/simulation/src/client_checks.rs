@@ -230,7 +230,8 @@ pub(super) struct Facts {
     pub(super) needed: usize,
     /// Nodes that still have a key of the lock under its owner. This includes nodes that are down. It excludes nodes that
     /// restarted a short time ago, because a deleted key may be in their old data, until it expires. It also excludes nodes
-    /// that forbid `CLIENT KILL` and have executed a late acquire after the release; see [`Verdict::Verified`].
+    /// that forbid `CLIENT KILL` and have executed a late acquire after the release; see [`Verdict::Verified`]. In a cluster, it
+    /// is 0 if the node that has confirmed the release may have old data.
     pub(super) holding: usize,
     /// The client had reported the loss before.
     pub(super) lost: bool,

@@ -194,13 +194,19 @@ impl World<'_> {
             .filter(|node| marked.is_some_and(|it| self.rounds.never_had_key(it, node.index())))
             .collect();
         let overtaken = owner.map_or(0, |it| self.rounds.overtaken(it));
+        // in a cluster, the client may have released an old copy of a key that has moved: see `core/docs/cluster.md`
+        let may_be_copy = |node| {
+            let server = self.clients[client].peer(node).server;
+            self.plan.settings.cluster.is_some() && self.servers[server].may_have_old_keys(self.now)
+        };
+        let has_released_copy = released.report.released.iter().any(may_be_copy);
         let holds = |server: &&Server| {
             let mut keys = wanted.operation.keys();
             let held =
                 keys.any(|key| self.decides(server, key) && server.holder(self.now, key) == owner);
             let is_late =
                 overtaken >> server.number & 1 == 1 && server.forbidden.contains(&"client|kill");
-            held && !is_late && !server.may_have_old_keys(self.now)
+            held && !is_late && !has_released_copy && !server.may_have_old_keys(self.now)
         };
         let facts = Facts {
             needed: self.plan.settings.needed(self.servers.len()),
