@@ -177,6 +177,10 @@ impl NodeArgs {
             // after `--shard $LIST` without quotes, the second shard would be KEY
             self.shards.len() == 1 && is_shard(&word)
                 || self.nodes.iter().any(|node| repeats_login(&word, node))
+                || self
+                    .shards
+                    .iter()
+                    .any(|it| repeats_login(first_url(&word), first_url(it)))
         };
         in_option
             .or_else(|| words.iter().copied().find_map(stray))
@@ -189,6 +193,12 @@ fn is_shard(word: &str) -> bool {
     let (_, urls) = word.split_once('=').unwrap_or_default();
     let is_url = |text: &str| text.contains(':') && text.parse::<NodeUrl>().is_ok();
     urls.split(',').any(is_url)
+}
+
+/// The first URL in `NAME=URL[,URL]..`. Empty if the word has no `=`.
+fn first_url(shard: &str) -> &str {
+    let (_, urls) = shard.split_once('=').unwrap_or_default();
+    urls.split(',').next().unwrap_or_default()
 }
 
 /// Whether a word has the user and the password of this node. If neither has a scheme, the same user is enough. Any other word with a

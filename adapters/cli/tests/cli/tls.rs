@@ -493,6 +493,10 @@ fn a_password_in_the_wrong_place_is_not_shown() {
         ("status --node URL tls://:s3cret@h", "once for each"),
         ("status --node URL redis://h", "once for each"),
         ("status --shard a=URL b=:s3cret@h", "once for each"),
+        (
+            "status --shard a=u:s3cret@a --shard b=b c=u:s3cret@c",
+            "once for each",
+        ),
         ("status --shard a=URL b=h,:s3cret@i", "once for each"),
         ("status --shard a=URL b=:a,s3cret@h", "once for each"),
         ("status --shard a=URL b=/s?pass=s3cret", "once for each"),
