@@ -31,6 +31,7 @@ const SAFE: &[&str] = &[
     "abc strict, abc, abc max_ttl, disarm, abc max_ttl strict",
     "abc strict, none, wait, disarm, abc max_ttl strict",
     "abc, abc fair, abc, abc unfenced, abc",
+    "abc, abc both_keys, abc new_key",
 ];
 
 /// Procedures that leave something out, and what happens then.
@@ -41,6 +42,7 @@ const CARELESS: &[(&str, Harm)] = &[
     ("abc, abd", Harm::TwoHolders),
     ("abc, stop c, abd", Harm::TwoHolders),
     ("a, b", Harm::TwoHolders),
+    ("abc, abc new_key", Harm::TwoHolders),
     ("a, none, b", Harm::TokenFalls),
     ("wrong clock a, a, none, wait, b", Harm::TokenFalls),
     ("wrong clock a, a, ab", Harm::Stall),
@@ -83,6 +85,7 @@ fn client(world: &Hosts, host: usize, settings: &str) -> (Client, Duration) {
         match word {
             "max_ttl" => builder = builder.max_ttl(Ttl::from_millis(10_000)),
             "ttl" => ttl = 10 * SECOND,
+            "both_keys" | "new_key" => {}
             "replicas" => builder = builder.replicas(Replication::new(1)),
             "strict" => builder = builder.restart_check(RestartCheck::Strict),
             "fair" => builder = builder.fairness(Fairness::QUEUE),
@@ -159,9 +162,14 @@ impl Fleet {
     fn start(&mut self, host: usize, settings: &str) {
         let (world, record) = (self.world.clone(), Arc::clone(&self.record));
         let (client, ttl) = client(&world, host, settings);
+        let request = match settings.rsplit(' ').next() {
+            Some("both_keys") => client.lock_all(["key", "new"]),
+            Some("new_key") => client.lock("new"),
+            _ => client.lock("key"),
+        };
         self.programs[host] = Some(self.world.spawn(async move {
             loop {
-                if let Ok(guard) = client.lock("key").ttl(ttl).acquire().await {
+                if let Ok(guard) = request.clone().ttl(ttl).acquire().await {
                     record.lock().unwrap().grant(host, guard);
                     world.sleep(ttl / 8 + world.random(ttl)).await;
                     record.lock().unwrap().guards[host] = None;
