@@ -80,6 +80,8 @@ struct Upkeep {
     renew_again: bool,
     /// Nodes that were sent a repair again after `NOSCRIPT`, and have not answered it yet.
     resent_repair: NodeSet,
+    /// When a repair first found the key of another owner, and how much of its lease was left. A repair that succeeds clears this.
+    first_refusal: Option<(Instant, Duration)>,
     /// How many renewals have failed in a row.
     failures: u32,
     /// Nodes that got the key back since the last renewal.
@@ -99,6 +101,7 @@ impl Upkeep {
         renewing: NodeSet::EMPTY,
         renew_again: false,
         resent_repair: NodeSet::EMPTY,
+        first_refusal: None,
         failures: 0,
         repaired: NodeSet::EMPTY,
         returned: NodeSet::EMPTY,
@@ -762,6 +765,7 @@ impl Lease {
         self.upkeep.resent_repair.remove(node);
         match answer {
             Ok(AcquireReply::Granted) => {
+                self.upkeep.first_refusal = None;
                 self.upkeep.repaired.insert(node);
                 self.upkeep.returned.remove(node);
                 self.confirmed.insert(node);
@@ -771,12 +775,7 @@ impl Lease {
             }
             Ok(AcquireReply::HeldByOther(left)) => {
                 self.upkeep.missing.insert(node);
-                self.renew_early(cx);
-                let lease = self.wanted.as_duration();
-                if left.is_some_and(|it| it.abs_diff(lease) <= lease / 8) {
-                    // The key is new, so a waiter may take this node again and again. Try often, and not at the waiter's pace.
-                    self.renew_by(cx.now + cx.random.up_to(lease / 16));
-                }
+                self.repair_again(cx, left.unwrap_or(Duration::MAX));
                 // we may still have some of several keys there, or get the key by an acquire from a broken connection
                 if !self.keys.are_several() && !cx.nodes.may_execute_stale(node, self.window.from) {
                     self.may_hold.remove(node);
@@ -788,6 +787,24 @@ impl Lease {
         }
         self.note_keys_end(cx);
         self.end_without_quorum(cx);
+    }
+
+    /// A repair has found the key of another owner, with this much of its lease `left`. Plans the next try. The pauses begin
+    /// short, because a waiter releases its key after a round trip.
+    fn repair_again(&mut self, cx: &mut Context, left: Duration) {
+        let (since, first_left) = *self.upkeep.first_refusal.get_or_insert((cx.now, left));
+        let age = cx.now.duration_since(since);
+        let least = cx.config.timing.retry.pause(3);
+        let is_same_key = left.saturating_add(age).abs_diff(first_left) <= age / 2;
+        let pause = if is_same_key || left > cx.config.max_ttl.as_duration() {
+            // the key of a crashed client, or the mark of a job, may stay for long
+            age.max(least)
+        } else {
+            // A waiter may take this node again and again. Try often, and not at the waiter's pace.
+            let longest = self.wanted.as_duration() / 16;
+            cx.random.up_to((age / 4).max(least).min(longest))
+        };
+        self.renew_by(cx.now + pause);
     }
 
     /// The state of a node has changed while the lock is held. If the node answers again, the lease may renew there.
