@@ -53,9 +53,11 @@ impl SplitVote {
     }
 
     /// Whether the owner of a key competes with us. This much of its lease is `left`. Assumes that all clients use leases of the
-    /// same length.
+    /// same length. A client with a longer lease takes our key for an old one, and releases its grants at once. So a longer key
+    /// that stays belongs to a holder, which needs our nodes for its repair.
     pub(crate) fn is_rival(&self, now: Instant, left: Duration, lease: Duration) -> bool {
-        left + now.duration_since(self.first_started) + SAME_TIME >= lease
+        let is_holder = left > lease + SAME_TIME && self.times_kept > 1;
+        !is_holder && left + now.duration_since(self.first_started) + SAME_TIME >= lease
     }
 
     /// Whether this round has met a rival, and the first round of its series began at least `SAME_TIME` ago. Clients near
@@ -388,6 +390,15 @@ mod tests {
         assert!(is_rival(0, 0) && is_rival(0, 100) && is_rival(5, 105));
         assert!(!is_rival(0, 101) && !is_rival(5, 106));
         assert!(is_rival(300, 300), "after several rounds");
+    }
+
+    #[test]
+    fn a_longer_key_that_stays_for_three_rounds_belongs_to_a_holder() {
+        let (now, lease) = (Instant::ORIGIN, Duration::from_secs(1));
+        let second = SplitVote::of(now).next();
+        assert!(second.is_rival(now, lease * 2, lease));
+        assert!(!second.next().is_rival(now, lease * 2, lease));
+        assert!(second.next().is_rival(now, lease + SAME_TIME, lease));
     }
 
     #[test]
