@@ -425,27 +425,28 @@ fn a_node_that_lacked_the_script_after_the_grant_gets_the_key_soon() {
 /// The node refuses after the grant, and the other key is old or has no end. The pauses between the renewals double.
 #[test]
 fn a_node_with_the_key_of_another_owner_is_asked_again_until_it_is_repaired() {
-    // the key, and the answer to the last renewal
+    // the end of the key, and the answer to the last renewal
     let cases = [
-        (held(TTL), Said::Missing),
-        (Said::HeldByOther(None), Said::HeldByOther(None)),
+        (Some(2_000), Said::Missing),
+        (None, Said::HeldByOther(None)),
     ];
     let orders = [[0, 1, 2], [1, 2, 0]];
-    for ((taken, last), order) in cases.iter().flat_map(|it| orders.map(|order| (it, order))) {
+    for ((end, last), order) in cases.iter().flat_map(|it| orders.map(|order| (it, order))) {
+        let taken = |now| Said::HeldByOther(end.map(|end| millis(end - now)));
         let mut world = World::new(3);
         let request = AcquireRequest::new("key", Ttl::from_millis(10_000));
         world.set.acquire(world.now, request).unwrap();
         let command = world.command(Operation::Acquire);
         world.answer(1, &command, Said::Done);
         world.answer(2, &command, Said::Done);
-        world.answer(0, &command, taken.clone());
-        for due in (0..8).map(|doubled| 20 << doubled) {
+        world.answer(0, &command, taken(0));
+        for due in [20, 40, 60, 100, 180, 340, 660, 1_300, 2_580] {
             world.event();
             world.run_to(5_000);
             assert_eq!(world.now, at(due));
             let renewal = world.command(Operation::Extend);
             let (renewed, repaired) = if due < 2_000 {
-                (taken, taken)
+                (&taken(due), &taken(due))
             } else {
                 (last, &Said::Done)
             };
@@ -487,15 +488,35 @@ fn with_pending_repair(can_kill: bool) -> (World, LockId, Command) {
     (world, lock, repair)
 }
 
-/// A waiter sets a new key each time that it asks. An older key belongs to a crashed client, and a longer one is the mark of a job.
-#[test]
-fn only_a_young_key_makes_a_holder_repair_a_node_more_often() {
-    for (left, is_soon) in [(TTL, true), (TTL * 8 / 10, false), (TTL * 3_600, false)] {
-        let (mut world, _, repair) = with_pending_repair(true);
-        world.answer(0, &repair, held(left));
-        let next = world.set.poll_timeout().unwrap();
-        assert_eq!(next <= world.now + millis(TTL / 16), is_soon, "{left}");
+/// How often the holder tries again within its first lease. `left` gives the lease of the other key, from the milliseconds that have
+/// passed.
+fn repairs_within_a_lease(left: impl Fn(u64) -> u64) -> usize {
+    let (mut world, _, mut repair) = with_pending_repair(true);
+    let mut repairs = 0;
+    loop {
+        let passed = world.now.as_nanos() / 1_000_000;
+        world.answer(0, &repair, held(left(passed)));
+        run_to(&mut world, TTL);
+        let Some(renewal) = world.next_command() else {
+            return repairs;
+        };
+        for (index, said) in [(0, Said::Missing), (1, Said::Done), (2, Said::Done)] {
+            world.answer(index, &renewal, said);
+        }
+        repair = world.command(Operation::Repair);
+        repairs += 1;
     }
+}
+
+/// A waiter sets a new key each time that it asks. A key that stays belongs to a crashed client, and a long one is the mark of a job.
+#[test]
+fn only_new_keys_make_a_holder_repair_a_node_often() {
+    for lease in [TTL / 20, TTL / 2, TTL, TTL * 5] {
+        assert!(repairs_within_a_lease(|_| lease) >= 30, "{lease}");
+    }
+    assert_eq!(repairs_within_a_lease(|passed| TTL - passed), 6);
+    let too_long = u64::from(Ttl::MAX.as_millis()) + 1;
+    assert_eq!(repairs_within_a_lease(|_| too_long), 6);
 }
 
 /// Without `CLIENT KILL`, the acquire on the broken connection may still set our key.
