@@ -2929,6 +2929,30 @@ fn a_second_worker_does_not_keep_the_first_on_a_bare_quorum() {
     }));
 }
 
+/// The key expires on node 0 while the holder is cut off from it. From then on, the rivals take that node in each of their tries.
+#[test]
+fn a_holder_gets_a_node_back_from_rivals_with_another_lease() {
+    assert!(always(|seed| {
+        let world = Hosts::new(3, seed).distant(&[20; 3]);
+        let (holder, addresses) = client_with_own_addresses(&world, 2);
+        let guard = world.run(holder.lock("key").acquire()).unwrap();
+        world.partition(addresses[0], SECOND * 12);
+        pass(&world, SECOND * 11);
+        let _rivals = connected::<3>(&world).map(|rival| {
+            let clock = world.clone();
+            world.spawn(async move {
+                while rival.lock("key").ttl(SECOND).try_acquire().await.is_err() {
+                    clock.sleep(SECOND / 20 + clock.random(SECOND / 5)).await;
+                }
+            })
+        });
+        pass(&world, SECOND * 6);
+        world.freeze(1, INTERVAL);
+        pass(&world, SECOND * 10);
+        guard.is_held()
+    }));
+}
+
 /// The locks are granted before the distant node is connected.
 #[test]
 fn all_locks_of_a_new_client_soon_outlast_a_frozen_node() {
