@@ -54,6 +54,8 @@ struct State {
     links: Vec<Link>,
     /// Until when an address refuses new connections; see [`Hosts::partition`].
     barred: BTreeMap<SocketAddr, Duration>,
+    /// See [`Hosts::impair`].
+    flaws: BTreeMap<SocketAddr, (Flaw, &'static str)>,
     random: Rng,
     /// For [`Runtime::random`].
     for_drivers: Rng,
@@ -65,6 +67,15 @@ struct State {
     connect_time: Duration,
     /// How often programs have read the clock at this instant.
     readings: u32,
+}
+
+/// What happens to a connection after the client has asked for a lock. The node still executes that command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flaw {
+    /// The connection breaks.
+    Breaks,
+    /// The replies get lost.
+    OneWay,
 }
 
 struct SimulatedNode {
@@ -96,6 +107,10 @@ struct Link {
     open: bool,
     /// The client gets errors. The node does not know that, and still executes what is on its way.
     broken: bool,
+    /// See [`Hosts::impair`].
+    flaw: Option<(Flaw, &'static str)>,
+    /// The replies of the node get lost.
+    is_one_way: bool,
     /// The socket accepts no bytes until then.
     full_until: Duration,
     /// How long each message takes in an [uneven](Hosts::uneven) world.
@@ -137,6 +152,7 @@ impl Hosts {
                 nodes: (0..nodes).map(node).collect(),
                 links: Vec::new(),
                 barred: BTreeMap::new(),
+                flaws: BTreeMap::new(),
                 random: Rng::with_seed(seed),
                 for_drivers: Rng::with_seed(!seed),
                 is_rough: false,
@@ -314,6 +330,11 @@ impl Hosts {
         self.cut(usize::from(address.port()) - 1);
     }
 
+    /// Gives all later connections to this address a flaw, which shows when the client asks for this key with a fencing token.
+    pub fn impair(&self, address: SocketAddr, flaw: Flaw, key: &'static str) {
+        self.state().flaws.insert(address, (flaw, key));
+    }
+
     /// Sets how far the clock of a node is ahead.
     pub fn set_ahead(&self, node: usize, span: Duration) {
         self.state().nodes[node].ahead = span;
@@ -347,12 +368,17 @@ impl Hosts {
 
     /// Deletes a key on a node, as an operator does.
     pub fn delete(&self, node: usize, key: &str) {
+        self.command(node, &[b"DEL", key.as_bytes()]);
+    }
+
+    /// Sends a command to a node, as an operator does.
+    pub fn command(&self, node: usize, words: &[&[u8]]) {
         let mut state = self.state();
         let now = state.server_time(node);
         let node = &mut state.nodes[node].node;
         let id = node.connect().expect("room for a connection");
         let mut input = BytesMut::new();
-        quorlock_resp::encode::command(&mut input, &[b"DEL", key.as_bytes()]);
+        quorlock_resp::encode::command(&mut input, words);
         node.handle_input(now, id, &mut input, &mut BytesMut::new());
         node.disconnect(id);
     }
@@ -424,6 +450,7 @@ impl State {
         }
         match event {
             Event::Wake(waker) => waker.wake(),
+            Event::ToClient(link, _) if self.links[link].is_one_way => {}
             Event::ToClient(link, bytes) => {
                 let link = &mut self.links[link];
                 link.received.extend_from_slice(&bytes);
@@ -475,6 +502,19 @@ impl State {
 }
 
 impl Link {
+    /// Lets the flaw of this link show, if the client has just written an acquire.
+    fn show_flaw(&mut self, written: &[u8]) {
+        let has = |word: &str| written.windows(word.len()).any(|it| it == word.as_bytes());
+        if let Some((flaw, key)) = self.flaw
+            && has(key)
+            && has("quorlock:tokens")
+        {
+            self.is_one_way = true;
+            self.broken = flaw == Flaw::Breaks;
+            self.reader.take().into_iter().for_each(Waker::wake);
+        }
+    }
+
     fn close(&mut self) {
         self.open = false;
         self.reader.take().into_iter().for_each(Waker::wake);
@@ -508,7 +548,10 @@ impl Runtime for Hosts {
             let micros = [50, 100, 300, 2_000][state.random.usize(..4)];
             Duration::from_micros(micros + state.random.u64(..50))
         });
+        let flaw = state.flaws.get(&address).copied();
         state.links.push(Link {
+            flaw,
+            is_one_way: false,
             distance,
             node,
             id,
@@ -652,6 +695,7 @@ impl Stream for End {
         let at = state.arrival(self.1).max(state.links[self.1].to_node);
         state.links[self.1].to_node = at;
         state.plan(at, Event::ToNode(self.1, bytes.into()));
+        state.links[self.1].show_flaw(bytes);
         Poll::Ready(Ok(bytes.len()))
     }
 }
@@ -659,7 +703,7 @@ impl Stream for End {
 impl Drop for End {
     fn drop(&mut self) {
         let mut state = self.0.state();
-        if state.is_rough {
+        if state.is_rough || state.links[self.1].is_one_way {
             let at = state.links[self.1].to_node.max(state.now);
             state.plan(at, Event::Hangup(self.1));
         } else {
