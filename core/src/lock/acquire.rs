@@ -47,6 +47,7 @@ use super::next_owner::NextOwner;
 use super::release::PendingRelease;
 use super::round::{Round, RoundAnswer, SplitVote, Vote};
 use super::split_vote::{self, MAX_KEPT, SplitStep};
+use super::wait::WITHOUT_NODES;
 use crate::cluster::redirect::RedirectTarget;
 use crate::event::AcquireFailure;
 use crate::nodes::id::{NodeId, NodeSet};
@@ -843,9 +844,7 @@ impl Acquisition {
         }
         cx.learn_from(&round);
         self.waits_since = cx.now;
-        if reason == AcquireFailure::Unreachable {
-            self.let_others_pass(cx, &round);
-        }
+        self.let_others_pass(cx, &round);
         let history = self.history_mut();
         // If we got some votes, we may have split them with a rival. On a slow network, assume that even without votes: in the
         // simulation, short pauses there cost up to a quarter of the throughput.
@@ -865,28 +864,31 @@ impl Acquisition {
         }
     }
 
-    /// Too many nodes have failed in this round. Other clients may still be able to win, so a fair waiter must not keep them from it.
+    /// If too many nodes have failed in this round, other clients may still be able to win. This waiter must not keep them from it.
     fn let_others_pass(&mut self, cx: &mut Context, round: &Round) {
+        let history = self.history_mut();
+        // a node is useless if it answers with an error, or has a key that lasts longer than any lease
+        let max_ttl = cx.config.max_ttl.as_duration();
+        let useless = history.refusers(round, |it| {
+            matches!(it.problem, Problem::Server(_) | Problem::Held(None))
+                || matches!(it.problem, Problem::Held(Some(left)) if left > max_ttl)
+        });
+        if round.group.suffices_without(round.failed.union(useless)) {
+            return;
+        }
+        let forbidden = history.refusers(round, |it| it.problem.is_permanent());
+        // if most nodes are useless, no other client can win either
+        let may_be_in_the_way = !round.asked.difference(useless).is_empty()
+            && useless.len() * 2 <= round.group.voters.len();
+        let keeps_failing = may_be_in_the_way && history.failures.add(cx, round);
         let Some(rank) = self.waiter_id().map(WaiterId::rank) else {
             return;
         };
-        let history = self.history_mut();
-        let errors = history.refusers(round, |it| matches!(it.problem, Problem::Server(_)));
-        let lacks_replicas = |node| history.missing_replicas(cx, node).is_some();
-        // if all nodes have answered with errors, the waiter has taken no key
-        let may_have_key = !errors.is_empty() && errors != round.asked;
-        let is_in_the_way = may_have_key || round.failed.iter().any(lacks_replicas);
-        let lacks_permission = !history
-            .refusers(round, |it| it.problem.is_permanent())
-            .is_empty();
-        if lacks_permission {
+        if keeps_failing {
+            self.queue_again(cx, rank.max(cx.end_of_queue(round.group)));
+        } else if !forbidden.is_empty() {
             // clients with other permissions may win during our pause
             self.queue_again(cx, rank);
-        } else if is_in_the_way
-            && history.failures.add(cx, round)
-            && let Some(now_us) = cx.queue_time(&self.request.keys)
-        {
-            self.queue_again(cx, rank.max(now_us));
         }
     }
 
@@ -1017,6 +1019,8 @@ impl Acquisition {
     pub(crate) fn on_node_change(&mut self, cx: &mut Context, node: NodeId) -> Next {
         let keys = &self.request.keys;
         let is_eligible = cx.nodes.eligible.contains(node);
+        let lately = cx.now.saturating_sub(cx.config.timing.round_timeout);
+        let keeps_failing = self.history().failures.is_long(cx, lately);
         match &mut self.state {
             State::Acquiring(round) if round.group.voters.contains(node) => {
                 let round = *round;
@@ -1029,6 +1033,10 @@ impl Acquisition {
                 let problem = cx.nodes.problem(node, cx.now);
                 if problem.map_or_else(|| !cx.lacks_quorum(keys), |it| it.is_permanent()) {
                     plan.at = cx.now;
+                    if keeps_failing {
+                        // the new connection releases the last round's key only now, so other clients have had no chance yet
+                        plan.at = cx.now + cx.random.jitter(WITHOUT_NODES);
+                    }
                 } else if !is_eligible && let Some(round) = self.latest_round() {
                     // the error must name this node too
                     round.count(node, Vote::Failed);

@@ -16,6 +16,7 @@ use crate::config::{Config, ConfigError};
 use crate::event::{Event, NodeChange, Warning};
 use crate::keys::Keys;
 use crate::nodes::Nodes;
+use crate::nodes::clock::ServerClock;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::owner::Owner;
 use crate::quorum::Group;
@@ -286,6 +287,15 @@ impl Context {
         let voting = voters.intersection(self.nodes.eligible);
         self.nodes
             .median_us(voting, |clock| clock.at_least(self.now))
+    }
+
+    /// A rank behind all present waiters in the fair queues of this group; 0 if no clock is known. Unlike
+    /// [`queue_time`](Self::queue_time), this also reads the clocks of nodes whose connections have ended.
+    pub(crate) fn end_of_queue(&self, group: Group) -> u64 {
+        // Of two clocks, the earlier one may be wrong. So reverse their order, and get the upper median.
+        let reversed = |clock: &ServerClock| u64::MAX - clock.at_least(self.now);
+        let median = self.nodes.median_us(group.voters, reversed);
+        median.map_or(0, |us| u64::MAX - us)
     }
 
     /// Whether too few voters of these keys are `eligible` at present.

@@ -33,8 +33,8 @@ pub enum Fairness {
     /// The order is only as exact as the clients' estimate of the servers' time, and is lost if nodes lose their queues. Of one
     /// client's waiters for a key, only the first has a place. The next one gets its place with the release of the lock before
     /// it. So another client can overtake it once if that lock's key is deleted, or if the release must be sent again. A waiter
-    /// lets the others go first if its answers keep arriving too late for its lease, or if errors or missing replicas have made it
-    /// fail for [`Timing::round_timeout`](crate::Timing). Mutual exclusion does not depend on the order.
+    /// lets the others go first if its answers keep arriving too late for its lease, or if failing nodes have kept it from
+    /// winning for [`Timing::round_timeout`](crate::Timing). Mutual exclusion does not depend on the order.
     Queue {
         /// How long a place in the queue lasts: at least 10 ms, and on the nodes at most 49 days. The waiter renews its place two
         /// to four times in each `place_ttl`, unless slow nodes delay that. After a late renewal, its places last longer by that

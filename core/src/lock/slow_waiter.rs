@@ -1,4 +1,4 @@
-//! Notices a waiter that can't win a round, and moves it back in the fair queue. It is too far from the nodes, or needs a failing one.
+//! Notices a waiter that can't win a round, so that it lets the others pass. It is too far from the nodes, or needs a failing one.
 //!
 //! A round may take half of the lease. If a quorum needs longer to answer, the waiter can't win. But its commands still renew its
 //! places. If it stayed first in the queue, other clients would hardly ever get the lock.
@@ -7,8 +7,9 @@
 //! The waiter moves back if another round times out after that, and the node is late again. It gets its old rank again when a
 //! quorum answers in time. A node that waits for missing replicas is late for all clients, so its answers do not count.
 //!
-//! Errors and missing replicas usually hit all clients too. But other clients may need fewer replicas, or reach other nodes. So after
-//! a [`FailureStreak`] of some seconds, a waiter goes to the end of the queue each time that it fails.
+//! Errors, broken connections and missing replicas usually hit all clients too. But other clients may have a better network, need
+//! fewer replicas, or reach other nodes. So after a [`FailureStreak`] of some seconds, a waiter pauses longer each time that it
+//! fails. A fair waiter also goes to the end of the queue.
 
 use super::context::Context;
 use super::round::Round;
@@ -77,7 +78,7 @@ impl LateAnswers {
     }
 }
 
-/// Rounds in which a waiter may have taken the key, but has lost because of errors or missing replicas.
+/// Rounds in which a waiter may have taken the key or a place, but has lost because too many nodes have failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct FailureStreak {
     /// The end of the first such round.
@@ -103,5 +104,10 @@ impl FailureStreak {
         };
         self.last = cx.now;
         self.first + limit <= round.started
+    }
+
+    /// Whether the streak has lasted for `round_timeout`, and has had a round `since` this time.
+    pub(super) fn is_long(&self, cx: &Context, since: Instant) -> bool {
+        since <= self.last && self.first + cx.config.timing.round_timeout <= self.last
     }
 }

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! If too few nodes vote, the lock pauses for up to a second, or until a quorum is back. If nodes fail during the rounds, the pause
-//! grows from round to round.
+//! grows from round to round. After [some seconds](super::slow_waiter::FailureStreak) of that, it is as long as without a quorum.
 
 use core::time::Duration;
 
@@ -31,7 +31,9 @@ const LOOK_AROUND: Duration = Duration::from_secs(4);
 
 /// The longest pause while too few nodes vote. It ends early when a quorum votes again, or a node has a permanent problem, such
 /// as a wrong password. With short pauses, the empty rounds of thousands of waiters would leave the client no time to connect.
-const WITHOUT_NODES: Duration = Duration::from_secs(1);
+///
+/// A waiter that keeps failing also pauses this long. Other clients need that time to learn of its release, and to take the lock.
+pub(super) const WITHOUT_NODES: Duration = Duration::from_secs(1);
 
 /// A waiter that has lost the tie-break of a [split vote](super::split_vote) multiplies its pauses by this. It stops doing that
 /// when the node that broke the tie reports a release.
@@ -62,7 +64,8 @@ impl Acquisition {
         };
         let blocked_on = round.blocked_on();
         let no_quorum = reason == AcquireFailure::Unreachable && !round.redirects.any();
-        let mut at = if no_quorum && cx.lacks_quorum(&self.request.keys) {
+        let keeps_failing = self.history().failures.is_long(cx, round.started);
+        let mut at = if keeps_failing || no_quorum && cx.lacks_quorum(&self.request.keys) {
             cx.now + cx.random.jitter(WITHOUT_NODES)
         } else {
             cx.now + self.pause(cx, blocked_on, reason)

@@ -479,6 +479,20 @@ fn a_waiter_keeps_its_rank_while_all_nodes_refuse_to_write() {
     }
 }
 
+/// Two answers decide a round, so the waiter does not know yet that the third node gives the same one.
+#[test]
+fn a_waiter_keeps_its_rank_while_most_nodes_are_of_no_use_to_any_client() {
+    for answer in [failed("OOM full"), held(3_600_000)] {
+        let (mut world, _, name) = waiting(3);
+        let end = world.now + 3 * config(3).timing.round_timeout;
+        while world.now < end {
+            let (round, _) = next_round(&mut world);
+            assert_eq!(turn(&round), name, "{answer:?}");
+            world.answer_all(&round, &answer);
+        }
+    }
+}
+
 /// The waiter gets no messages, and its pauses are longer than a place lasts.
 #[test]
 fn a_waiter_without_messages_renews_its_places() {

@@ -2840,6 +2840,8 @@ fn a_late_mark_that_finds_a_mark_is_not_repeated() {
     });
 }
 
+#[path = "hosts/blocking.rs"]
+mod blocking;
 #[path = "hosts/changes.rs"]
 mod changes;
 #[path = "hosts/events.rs"]

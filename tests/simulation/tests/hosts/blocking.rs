@@ -1,0 +1,118 @@
+//! Tests that waiters that can't win do not keep a healthy client from the lock.
+
+use core::net::SocketAddr;
+use core::time::Duration;
+
+use quorlock_driver::{Builder, Fairness, Replication};
+use quorlock_simulation::hosts::{Flaw, Hosts};
+
+use super::{SECOND, pass};
+
+const KEY: &str = "orders";
+const FOR_GOOD: Duration = Duration::from_hours(1);
+
+/// The bad waiters have their own address for a node, so a fault can hit only them.
+fn bad_address(node: usize) -> SocketAddr {
+    format!("127.0.0.2:{}", node + 1).parse().unwrap()
+}
+
+fn bad_builder(world: &Hosts, nodes: usize) -> Builder {
+    let urls = (0..nodes).map(|node| bad_address(node).to_string());
+    world.empty_builder().nodes(urls).unwrap()
+}
+
+/// Three distant nodes. The bad waiters do not reach the last one, so they need the other two.
+fn bare_quorum() -> Hosts {
+    let world = Hosts::new(3, 0).distant(&[200; 3]);
+    world.partition(bad_address(2), FOR_GOOD);
+    world
+}
+
+/// Bad waiters queue up behind a holder. After its release, a healthy client must get the lock five times, each within a minute.
+#[track_caller]
+fn assert_passes(world: &Hosts, fairness: Fairness, waiters: usize, bad: impl Fn() -> Builder) {
+    let healthy = world.builder().fairness(fairness).build().unwrap();
+    // a wrong clock puts its node in quarantine at first
+    pass(world, 15 * SECOND);
+    let holder = world.run(healthy.lock(KEY).acquire()).unwrap();
+    let wait = |_| {
+        let client = bad().fairness(fairness).build().unwrap();
+        pass(world, SECOND / 27);
+        world.spawn(client.lock(KEY).acquire())
+    };
+    let waiters: Vec<_> = (0..waiters).map(wait).collect();
+    pass(world, 2 * SECOND);
+    drop(holder);
+    for turn in 0..5 {
+        pass(world, 2 * SECOND);
+        let granted = world.run(healthy.lock(KEY).acquire_within(60 * SECOND));
+        assert!(granted.is_ok(), "{fairness:?}, turn {turn}: {granted:?}");
+    }
+    assert!(!waiters.iter().any(smol::Task::is_finished));
+}
+
+fn assert_passes_flaw(flaw: Flaw, fairness: Fairness) {
+    for waiters in [1, 4] {
+        let world = Hosts::new(1, 0).distant(&[40]);
+        world.impair(bad_address(0), flaw, KEY);
+        assert_passes(&world, fairness, waiters, || bad_builder(&world, 1));
+    }
+}
+
+/// Each new connection releases the key of the last round. The next round must not follow at once.
+#[test]
+fn waiters_whose_connections_break_let_others_pass() {
+    assert_passes_flaw(Flaw::Breaks, Fairness::Off);
+}
+
+#[test]
+fn waiters_whose_replies_get_lost_let_others_pass() {
+    assert_passes_flaw(Flaw::OneWay, Fairness::Off);
+}
+
+/// Without a connection, the waiters must still find the end of the queue.
+#[test]
+fn fair_waiters_whose_connections_break_let_others_pass() {
+    assert_passes_flaw(Flaw::Breaks, Fairness::QUEUE);
+}
+
+#[test]
+fn fair_waiters_whose_replies_get_lost_let_others_pass() {
+    assert_passes_flaw(Flaw::OneWay, Fairness::QUEUE);
+}
+
+/// A pause of less than a round trip would end before the healthy client learns of the release.
+#[test]
+fn a_distant_waiter_that_lacks_replicas_lets_others_pass() {
+    let world = Hosts::new(1, 0).distant(&[250]);
+    let bad = || bad_builder(&world, 1).replicas(Replication::new(1));
+    assert_passes(&world, Fairness::Off, 1, bad);
+}
+
+/// No token suits both nodes. And the earlier clock would give the waiters a rank ahead of all others.
+#[test]
+fn fair_waiters_that_need_a_node_with_a_late_clock_let_others_pass() {
+    for waiters in [1, 4] {
+        let world = bare_quorum();
+        world.set_ahead(0, FOR_GOOD);
+        world.set_ahead(2, FOR_GOOD);
+        assert_passes(&world, Fairness::QUEUE, waiters, || bad_builder(&world, 3));
+    }
+}
+
+#[test]
+fn waiters_that_need_a_node_with_a_key_without_a_lease_let_others_pass() {
+    for (fairness, waiters) in [(Fairness::QUEUE, 4), (Fairness::Off, 1)] {
+        let world = bare_quorum();
+        world.command(1, &[b"SET", KEY.as_bytes(), b"for good"]);
+        assert_passes(&world, fairness, waiters, || bad_builder(&world, 3));
+    }
+}
+
+/// It is not enough that they have no places during their pauses: one of them nearly always has a round.
+#[test]
+fn many_fair_waiters_that_get_a_permanent_error_let_others_pass() {
+    let world = bare_quorum();
+    world.command(1, &[b"ZADD", KEY.as_bytes(), b"1", b"of another type"]);
+    assert_passes(&world, Fairness::QUEUE, 16, || bad_builder(&world, 3));
+}
