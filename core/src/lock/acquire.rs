@@ -1032,11 +1032,12 @@ impl Acquisition {
                 // Other changes start no round: a node that comes and goes would keep thousands of waiters busy.
                 let problem = cx.nodes.problem(node, cx.now);
                 if problem.map_or_else(|| !cx.lacks_quorum(keys), |it| it.is_permanent()) {
-                    plan.at = cx.now;
-                    if keeps_failing {
+                    plan.at = if keeps_failing {
                         // the new connection releases the last round's key only now, so other clients have had no chance yet
-                        plan.at = cx.now + cx.random.jitter(WITHOUT_NODES);
-                    }
+                        cx.now + cx.random.jitter(WITHOUT_NODES)
+                    } else {
+                        cx.now
+                    };
                 } else if !is_eligible && let Some(round) = self.latest_round() {
                     // the error must name this node too
                     round.count(node, Vote::Failed);

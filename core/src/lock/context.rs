@@ -292,7 +292,7 @@ impl Context {
     /// A rank behind all present waiters in the fair queues of this group; 0 if no clock is known. Unlike
     /// [`queue_time`](Self::queue_time), this also reads the clocks of nodes whose connections have ended.
     pub(crate) fn end_of_queue(&self, group: Group) -> u64 {
-        // Of two clocks, the earlier one may be wrong. So reverse their order, and get the upper median.
+        // A clock that is behind would put the waiter first. So reverse the order of the clocks, to get the upper median.
         let reversed = |clock: &ServerClock| u64::MAX - clock.at_least(self.now);
         let median = self.nodes.median_us(group.voters, reversed);
         median.map_or(0, |us| u64::MAX - us)
