@@ -453,9 +453,10 @@ fn each_url_needs_its_option() {
     assert_eq!(outcome(run_on(&[], &other)).code(), 0);
 }
 
+const URL: &str = "redis://:s3cret@127.0.0.1:1";
+
 #[test]
 fn a_password_in_the_wrong_place_is_not_shown() {
-    const URL: &str = "redis://:s3cret@127.0.0.1:1";
     // `_` stands for a space inside a word
     for (line, advice) in [
         ("run -n key --node URL URL -- true", "once for each"),
@@ -545,6 +546,10 @@ fn a_password_in_the_wrong_place_is_not_shown() {
     help.env("QUORLOCK_CLUSTER", URL);
     let help = outcome(help).stdout;
     assert!(help.contains("QUORLOCK_KEY_FILE") && !help.contains("s3cret"));
+}
+
+#[test]
+fn a_key_that_only_looks_like_a_url_is_accepted() {
     for key in [
         "copy:redis://cache/1",
         "copy:redis://cache:6379/1",
