@@ -80,8 +80,8 @@ struct Upkeep {
     renew_again: bool,
     /// Nodes that were sent a repair again after `NOSCRIPT`, and have not answered it yet.
     resent_repair: NodeSet,
-    /// When a repair first found the key of another owner, and how much of its lease was left. A repair that succeeds clears this.
-    first_refusal: Option<(Instant, Duration)>,
+    /// The key of another owner that the last repair has found. A repair that sets our key clears this.
+    other_key: Option<OtherKey>,
     /// How many renewals have failed in a row.
     failures: u32,
     /// Nodes that got the key back since the last renewal.
@@ -101,12 +101,22 @@ impl Upkeep {
         renewing: NodeSet::EMPTY,
         renew_again: false,
         resent_repair: NodeSet::EMPTY,
-        first_refusal: None,
+        other_key: None,
         failures: 0,
         repaired: NodeSet::EMPTY,
         returned: NodeSet::EMPTY,
         detached: None,
     };
+}
+
+/// A key that is in the way of a repair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct OtherKey {
+    /// Since when repairs have found such keys.
+    since: Instant,
+    /// When the last repair found this one, and how much of its lease was `left` then.
+    seen: Instant,
+    left: Duration,
 }
 
 /// An [`Upkeep`] that is allocated at the first mutable access. A renewal that leaves it empty frees it.
@@ -765,12 +775,13 @@ impl Lease {
         self.upkeep.resent_repair.remove(node);
         match answer {
             Ok(AcquireReply::Granted) => {
-                self.upkeep.first_refusal = None;
+                self.upkeep.other_key = None;
                 self.upkeep.repaired.insert(node);
                 self.upkeep.returned.remove(node);
                 self.confirmed.insert(node);
             }
             Ok(AcquireReply::TooFewReplicas { .. }) => {
+                self.upkeep.other_key = None;
                 self.confirmed.insert(node);
             }
             Ok(AcquireReply::HeldByOther(left)) => {
@@ -792,17 +803,21 @@ impl Lease {
     /// A repair has found the key of another owner, with this much of its lease `left`. Plans the next try. The pauses begin
     /// short, because a waiter releases its key after a round trip.
     fn repair_again(&mut self, cx: &mut Context, left: Duration) {
-        let (since, first_left) = *self.upkeep.first_refusal.get_or_insert((cx.now, left));
-        let age = cx.now.duration_since(since);
-        let least = cx.config.timing.retry.pause(3);
-        let is_same_key = left.saturating_add(age).abs_diff(first_left) <= age / 2;
+        let (seen, last) = (cx.now, self.upkeep.other_key);
+        let since = last.map_or(seen, |it| it.since);
+        self.upkeep.other_key = Some(OtherKey { since, seen, left });
+        let is_same_key = last.is_none_or(|last| {
+            let passed = seen.duration_since(last.seen);
+            left.saturating_add(passed).abs_diff(last.left) <= passed / 2
+        });
+        let (age, shortest) = (seen.duration_since(since), cx.config.timing.retry.pause(3));
         let pause = if is_same_key || left > cx.config.max_ttl.as_duration() {
             // the key of a crashed client, or the mark of a job, may stay for long
-            age.max(least)
+            age.max(shortest)
         } else {
             // A waiter may take this node again and again. Try often, and not at the waiter's pace.
             let longest = self.wanted.as_duration() / 16;
-            cx.random.up_to((age / 4).max(least).min(longest))
+            cx.random.up_to((age / 4).max(shortest).min(longest))
         };
         self.renew_by(cx.now + pause);
     }

@@ -490,7 +490,7 @@ fn with_pending_repair(can_kill: bool) -> (World, LockId, Command) {
 
 /// How often the holder tries again within its first lease. `left` gives the lease of the other key, from the milliseconds that have
 /// passed.
-fn repairs_within_a_lease(left: impl Fn(u64) -> u64) -> usize {
+fn repairs_within_a_lease(mut left: impl FnMut(u64) -> u64) -> usize {
     let (mut world, _, mut repair) = with_pending_repair(true);
     let mut repairs = 0;
     loop {
@@ -514,6 +514,9 @@ fn only_new_keys_make_a_holder_repair_a_node_often() {
     for lease in [TTL / 20, TTL / 2, TTL, TTL * 5] {
         assert!(repairs_within_a_lease(|_| lease) >= 30, "{lease}");
     }
+    // the first key is longer than the later ones, but that does not make them old
+    let mut first = Some(TTL / 2);
+    assert!(repairs_within_a_lease(|_| first.take().unwrap_or(TTL / 20)) >= 30);
     assert_eq!(repairs_within_a_lease(|passed| TTL - passed), 6);
     let too_long = u64::from(Ttl::MAX.as_millis()) + 1;
     assert_eq!(repairs_within_a_lease(|_| too_long), 6);
