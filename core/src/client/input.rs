@@ -236,8 +236,8 @@ impl Reader<'_> {
     }
 
     /// Reads the reply to `INFO memory`. A server that has begun to evict keys gets no vote on new locks. Its connection stays
-    /// while the client holds a lock, for the renewals. After that the client connects again, because the name of the node may lead
-    /// to another server by now.
+    /// while the client holds or releases a lock. After that the client connects again, because the name of the node may lead to
+    /// another server by now.
     fn read_policy(&mut self, value: Value<'_>) {
         let Some(info) = value.as_bytes().filter(|_| !self.locks.is_closed()) else {
             return;
@@ -245,7 +245,10 @@ impl Reader<'_> {
         let (node, policy) = (self.node, eviction(info));
         self.found.may_have_moved |= policy.is_some();
         if self.locks.cx.nodes.evicts(node) {
-            if policy.is_none() || !self.locks.table.holds_lock() {
+            let mut releases = self.locks.cx.releases.values();
+            let is_needed =
+                self.locks.table.holds_lock() || releases.any(|it| it.outstanding().contains(node));
+            if policy.is_none() || !is_needed {
                 self.found.may_be_solved = self.locks.problem(node);
             }
         } else if let Some(policy) = policy {
