@@ -46,8 +46,8 @@ use super::history::History;
 use super::next_owner::NextOwner;
 use super::release::PendingRelease;
 use super::round::{Round, RoundAnswer, SplitVote, Vote};
+use super::slow_waiter::AFTER_STREAK;
 use super::split_vote::{self, MAX_KEPT, SplitStep};
-use super::wait::WITHOUT_NODES;
 use crate::cluster::redirect::RedirectTarget;
 use crate::event::AcquireFailure;
 use crate::nodes::id::{NodeId, NodeSet};
@@ -120,7 +120,7 @@ pub(crate) enum Next {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct RetryPlan {
     pub(crate) at: Instant,
-    /// Too few nodes could be reached. The round starts as soon as a quorum votes again.
+    /// Too few nodes could be reached. The round starts as soon as a quorum votes again, unless the waiter keeps failing.
     pub(super) no_quorum: bool,
     /// Nodes where another owner seems to have the key.
     pub(super) blocked_on: NodeSet,
@@ -844,7 +844,10 @@ impl Acquisition {
         }
         cx.learn_from(&round);
         self.waits_since = cx.now;
-        self.let_others_pass(cx, &round);
+        // an adoption has only one lease of time, and its key blocks the others anyway
+        if adoption.is_none() {
+            self.let_others_pass(cx, &round);
+        }
         let history = self.history_mut();
         // If we got some votes, we may have split them with a rival. On a slow network, assume that even without votes: in the
         // simulation, short pauses there cost up to a quarter of the throughput.
@@ -864,7 +867,8 @@ impl Acquisition {
         }
     }
 
-    /// If too many nodes have failed in this round, other clients may still be able to win. This waiter must not keep them from it.
+    /// Counts a round in which too many nodes have failed. Other clients may still be able to win, so a fair waiter gives up its
+    /// places if it keeps failing, or gets a permanent error.
     fn let_others_pass(&mut self, cx: &mut Context, round: &Round) {
         let history = self.history_mut();
         // a node is useless if it answers with an error, or has a key that lasts longer than any lease
@@ -877,9 +881,8 @@ impl Acquisition {
             return;
         }
         let forbidden = history.refusers(round, |it| it.problem.is_permanent());
-        // if most nodes are useless, no other client can win either
-        let may_be_in_the_way = !round.asked.difference(useless).is_empty()
-            && useless.len() * 2 <= round.group.voters.len();
+        // if each quorum needs a useless node, no other client can win either
+        let may_be_in_the_way = !round.asked.is_empty() && round.group.suffices_without(useless);
         let keeps_failing = may_be_in_the_way && history.failures.add(cx, round);
         let Some(rank) = self.waiter_id().map(WaiterId::rank) else {
             return;
@@ -1015,7 +1018,7 @@ impl Acquisition {
     }
 
     /// A node has started or stopped voting. If the lock waits because too few nodes could be reached, the next round starts as
-    /// soon as a quorum votes.
+    /// soon as a quorum votes. A waiter that keeps failing pauses once more.
     pub(crate) fn on_node_change(&mut self, cx: &mut Context, node: NodeId) -> Next {
         let keys = &self.request.keys;
         let is_eligible = cx.nodes.eligible.contains(node);
@@ -1032,9 +1035,11 @@ impl Acquisition {
                 // Other changes start no round: a node that comes and goes would keep thousands of waiters busy.
                 let problem = cx.nodes.problem(node, cx.now);
                 if problem.map_or_else(|| !cx.lacks_quorum(keys), |it| it.is_permanent()) {
+                    // later changes must not put the round off again
+                    plan.no_quorum = !keeps_failing;
                     plan.at = if keeps_failing {
                         // the new connection releases the last round's key only now, so other clients have had no chance yet
-                        cx.now + cx.random.jitter(WITHOUT_NODES)
+                        cx.now + cx.random.jitter(AFTER_STREAK)
                     } else {
                         cx.now
                     };

@@ -289,7 +289,7 @@ impl Context {
             .median_us(voting, |clock| clock.at_least(self.now))
     }
 
-    /// A rank behind all present waiters in the fair queues of this group; 0 if no clock is known. Unlike
+    /// The rank of a waiter that joins the fair queues of this group now; 0 if no clock is known. Unlike
     /// [`queue_time`](Self::queue_time), this also reads the clocks of nodes whose connections have ended.
     pub(crate) fn end_of_queue(&self, group: Group) -> u64 {
         // A clock that is behind would put the waiter first. So reverse the order of the clocks, to get the upper median.

@@ -11,6 +11,8 @@
 //! fewer replicas, or reach other nodes. So after a [`FailureStreak`] of some seconds, a waiter pauses longer each time that it
 //! fails. A fair waiter also goes to the end of the queue.
 
+use core::time::Duration;
+
 use super::context::Context;
 use super::round::Round;
 use crate::nodes::id::{NodeId, NodeSet};
@@ -18,6 +20,9 @@ use crate::time::Instant;
 
 /// New waiters go first for this many round trips of the slow waiter. Its next try then holds them up for about two round trips.
 const ROUND_TRIPS: u32 = 16;
+
+/// The longest pause of a waiter that keeps failing. Other clients need that time to learn of its release, and to take the lock.
+pub(super) const AFTER_STREAK: Duration = Duration::from_secs(1);
 
 /// The answers that a waiter has got only after their rounds had timed out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -93,10 +98,12 @@ impl FailureStreak {
         last: Instant::ORIGIN,
     };
 
-    /// Adds a round that ends now. Returns true if the streak has lasted for `round_timeout`. A gap of that length begins a new one.
+    /// Adds a round that ends now. Returns true if the streak has lasted for `round_timeout`. A gap of that length, and of at
+    /// least 2 s, begins a new one.
     pub(super) fn add(&mut self, cx: &Context, round: &Round) -> bool {
         let limit = cx.config.timing.round_timeout;
-        let goes_on = round.started < self.last + limit;
+        // the waiter's own pauses must not end the streak
+        let goes_on = round.started < self.last + limit.max(AFTER_STREAK * 2);
         self.first = if goes_on {
             self.first.min(cx.now)
         } else {
@@ -106,7 +113,7 @@ impl FailureStreak {
         self.first + limit <= round.started
     }
 
-    /// Whether the streak has lasted for `round_timeout`, and has had a round `since` this time.
+    /// Whether the streak has lasted for `round_timeout`, and its last round has ended at `since` or later.
     pub(super) fn is_long(&self, cx: &Context, since: Instant) -> bool {
         since <= self.last && self.first + cx.config.timing.round_timeout <= self.last
     }

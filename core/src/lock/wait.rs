@@ -7,7 +7,7 @@
 //! ```
 //!
 //! If too few nodes vote, the lock pauses for up to a second, or until a quorum is back. If nodes fail during the rounds, the pause
-//! grows from round to round. After [some seconds](super::slow_waiter::FailureStreak) of that, it is as long as without a quorum.
+//! grows from round to round. After [some seconds](super::slow_waiter::FailureStreak) of that, it is up to a second too.
 
 use core::time::Duration;
 
@@ -15,6 +15,7 @@ use super::acquire::{Acquisition, Next, RetryPlan, State};
 use super::adoption;
 use super::context::Context;
 use super::round::{Round, Vote};
+use super::slow_waiter::AFTER_STREAK;
 use super::split_vote::{MAX_KEPT, SAME_TIME};
 use crate::event::AcquireFailure;
 use crate::nodes::id::{NodeId, NodeSet};
@@ -31,9 +32,7 @@ const LOOK_AROUND: Duration = Duration::from_secs(4);
 
 /// The longest pause while too few nodes vote. It ends early when a quorum votes again, or a node has a permanent problem, such
 /// as a wrong password. With short pauses, the empty rounds of thousands of waiters would leave the client no time to connect.
-///
-/// A waiter that keeps failing also pauses this long. Other clients need that time to learn of its release, and to take the lock.
-pub(super) const WITHOUT_NODES: Duration = Duration::from_secs(1);
+const WITHOUT_NODES: Duration = Duration::from_secs(1);
 
 /// A waiter that has lost the tie-break of a [split vote](super::split_vote) multiplies its pauses by this. It stops doing that
 /// when the node that broke the tie reports a release.
@@ -64,8 +63,9 @@ impl Acquisition {
         };
         let blocked_on = round.blocked_on();
         let no_quorum = reason == AcquireFailure::Unreachable && !round.redirects.any();
-        let keeps_failing = self.history().failures.is_long(cx, round.started);
-        let mut at = if keeps_failing || no_quorum && cx.lacks_quorum(&self.request.keys) {
+        let mut at = if self.history().failures.is_long(cx, round.started) {
+            cx.now + cx.random.jitter(AFTER_STREAK)
+        } else if no_quorum && cx.lacks_quorum(&self.request.keys) {
             cx.now + cx.random.jitter(WITHOUT_NODES)
         } else {
             cx.now + self.pause(cx, blocked_on, reason)

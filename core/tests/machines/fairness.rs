@@ -467,30 +467,34 @@ fn a_waiter_moves_back_if_errors_or_missing_replicas_last_for_a_round_timeout() 
     }
 }
 
-/// Such a waiter takes no key, so it holds up no other client.
+/// The first answers decide a round, so the waiter does not know yet that the other nodes give the same one.
 #[test]
-fn a_waiter_keeps_its_rank_while_all_nodes_refuse_to_write() {
-    let (mut world, _, name) = waiting(1);
-    let end = world.now + 3 * config(1).timing.round_timeout;
-    while world.now < end {
-        let (round, _) = next_round(&mut world);
-        assert_eq!(turn(&round), name);
-        world.answer(0, &round, failed("OOM full"));
+fn a_waiter_keeps_its_rank_while_no_client_can_get_a_quorum() {
+    for count in 1..=5 {
+        for answer in [failed("OOM full"), Said::HeldByOther(None)] {
+            let (mut world, _, name) = waiting(count);
+            let end = world.now + 3 * config(count).timing.round_timeout;
+            while world.now < end {
+                let (round, _) = next_round(&mut world);
+                assert_eq!(turn(&round), name, "{count} nodes: {answer:?}");
+                world.answer_all(&round, &answer);
+            }
+        }
     }
 }
 
-/// Two answers decide a round, so the waiter does not know yet that the third node gives the same one.
 #[test]
-fn a_waiter_keeps_its_rank_while_most_nodes_are_of_no_use_to_any_client() {
-    for answer in [failed("OOM full"), held(3_600_000)] {
-        let (mut world, _, name) = waiting(3);
-        let end = world.now + 3 * config(3).timing.round_timeout;
-        while world.now < end {
-            let (round, _) = next_round(&mut world);
-            assert_eq!(turn(&round), name, "{answer:?}");
-            world.answer_all(&round, &answer);
-        }
+fn after_an_outage_of_all_nodes_a_waiter_asks_at_once_with_its_old_rank() {
+    let (mut world, _, name) = waiting(1);
+    world.down(0);
+    for _ in 0..1_500 {
+        world.now += millis(10);
+        world.set.handle_timeout(world.now);
     }
+    let back = world.now;
+    world.ready_with(0, facts(back));
+    let (round, _) = next_round(&mut world);
+    assert_eq!((turn(&round), world.now), (name, back));
 }
 
 /// The waiter gets no messages, and its pauses are longer than a place lasts.

@@ -101,11 +101,13 @@ fn fair_waiters_that_need_a_node_with_a_late_clock_let_others_pass() {
 }
 
 #[test]
-fn waiters_that_need_a_node_with_a_key_without_a_lease_let_others_pass() {
+fn waiters_that_need_a_node_with_a_key_that_outlasts_any_lease_let_others_pass() {
     for (fairness, waiters) in [(Fairness::QUEUE, 4), (Fairness::Off, 1)] {
-        let world = bare_quorum();
-        world.command(1, &[b"SET", KEY.as_bytes(), b"for good"]);
-        assert_passes(&world, fairness, waiters, || bad_builder(&world, 3));
+        for expiry in [&[][..], &[&b"PX"[..], b"3600000"]] {
+            let world = bare_quorum();
+            world.command(1, &[&[b"SET", KEY.as_bytes(), b"other"], expiry].concat());
+            assert_passes(&world, fairness, waiters, || bad_builder(&world, 3));
+        }
     }
 }
 
