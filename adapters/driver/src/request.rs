@@ -31,8 +31,8 @@ const OWN_LOCK: Duration = Duration::from_secs(10);
 /// A request for a lock; see [`Client::lock`](crate::Client::lock).
 ///
 /// The acquisition starts when its future is first polled. Dropping the future cancels the acquisition, and releases what nodes
-/// have granted or still grant. If you keep the future but no longer poll it, the client still takes the lock and renews it, even
-/// after the deadline of the request. So drop a future that has lost a `select!`.
+/// have granted or still grant. If you keep the future but no longer poll it, the client still takes the lock. It then renews the
+/// lock until you drop the future. So drop a future that has lost a `select!`.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is asked for before one of the acquire methods is awaited"]
 pub struct Request {

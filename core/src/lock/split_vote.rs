@@ -52,9 +52,9 @@ impl SplitVote {
         }
     }
 
-    /// Whether the owner of a key competes with us. This much of its lease is `left`. Assumes that all clients use leases of the
-    /// same length. A client with a longer lease takes our key for an old one, and releases its grants at once. So a longer key
-    /// that stays belongs to a holder, which needs our nodes for its repair.
+    /// Whether the owner of a key competes with us. This much of its lease is `left`. A rival with a longer lease thinks that our
+    /// key is old, and releases its grants at once. So a longer key in our third round belongs to a holder, which needs our nodes
+    /// for its repair.
     pub(crate) fn is_rival(&self, now: Instant, left: Duration, lease: Duration) -> bool {
         let is_holder = left > lease + SAME_TIME && self.times_kept > 1;
         !is_holder && left + now.duration_since(self.first_started) + SAME_TIME >= lease
