@@ -311,9 +311,7 @@ impl Lease {
     fn renew_early(&mut self, cx: &Context) {
         if self.auto_extend {
             let age = cx.now.duration_since(self.window.from);
-            // 20 ms by default, so that a lock that is held only briefly needs no renewal
-            let pause = age.max(cx.config.timing.retry.pause(3));
-            self.renew_by(cx.now + pause);
+            self.renew_by(cx.now + pause_before_repair(cx, age));
         }
     }
 
@@ -810,14 +808,15 @@ impl Lease {
             let passed = seen.duration_since(last.seen);
             left.saturating_add(passed).abs_diff(last.left) <= passed / 2
         });
-        let (age, shortest) = (seen.duration_since(since), cx.config.timing.retry.pause(3));
+        let age = seen.duration_since(since);
         let pause = if is_same_key || left > cx.config.max_ttl.as_duration() {
             // the key of a crashed client, or the mark of a job, may stay for long
-            age.max(shortest)
+            pause_before_repair(cx, age)
         } else {
             // A waiter may take this node again and again. Try often, and not at the waiter's pace.
             let longest = self.wanted.as_duration() / 16;
-            cx.random.up_to((age / 4).max(shortest).min(longest))
+            let pause = pause_before_repair(cx, age / 4).min(longest);
+            cx.random.up_to(pause)
         };
         self.renew_by(cx.now + pause);
     }
@@ -969,6 +968,11 @@ fn longest_pause(cx: &Context, ttl: Ttl) -> Duration {
     let allowance = cx.config.drift.allowance(ttl);
     let validity = ttl.as_duration().saturating_sub(allowance);
     (validity / 4).max(Duration::from_millis(1))
+}
+
+/// The `wanted` pause, but at least 20 ms by default. So a lock that is held only briefly needs no renewal.
+fn pause_before_repair(cx: &Context, wanted: Duration) -> Duration {
+    wanted.max(cx.config.timing.retry.pause(3))
 }
 
 /// When to try a renewal of this length again, after about this `pause`.
