@@ -880,7 +880,6 @@ impl Acquisition {
         if round.group.suffices_without(round.failed.union(useless)) {
             return;
         }
-        let forbidden = history.refusers(round, |it| it.problem.is_permanent());
         // if each quorum needs a useless node, no other client can win either
         let may_be_in_the_way = !round.asked.is_empty() && round.group.suffices_without(useless);
         let keeps_failing = may_be_in_the_way && history.failures.add(cx, round);
@@ -888,8 +887,11 @@ impl Acquisition {
             return;
         };
         if keeps_failing {
-            self.queue_again(cx, rank.max(cx.end_of_queue(round.group)));
-        } else if !forbidden.is_empty() {
+            return self.queue_again(cx, rank.max(cx.end_of_queue(round.group)));
+        }
+        let history = self.history();
+        let forbidden = history.refusers(round, |it| it.problem.is_permanent());
+        if !forbidden.is_empty() {
             // clients with other permissions may win during our pause
             self.queue_again(cx, rank);
         }
