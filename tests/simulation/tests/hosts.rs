@@ -26,6 +26,7 @@ use quorlock_simulation::hosts::Hosts;
 const TICKS: u32 = 10;
 const SECOND: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_mins(1);
+const FOR_GOOD: Duration = Duration::from_hours(1);
 
 /// Whether `holds` is true in many worlds.
 fn always(holds: impl Fn(u64) -> bool) -> bool {
@@ -2678,9 +2679,16 @@ fn a_worker_that_asks_again_at_once_does_not_keep_the_only_free_permit() {
     });
 }
 
+/// Each host has its own address for a node, so a partition can separate just these two.
+fn address(host: usize, node: usize) -> SocketAddr {
+    format!("127.0.0.{}:{}", host + 1, node + 1)
+        .parse()
+        .unwrap()
+}
+
 /// A client of three nodes, and the addresses by which only this client reaches them.
 fn client_with_own_addresses(world: &Hosts, number: u8) -> (Client, [SocketAddr; 3]) {
-    let addresses = [1, 2, 3].map(|port| SocketAddr::from(([127, 0, 0, number], port)));
+    let addresses = [0, 1, 2].map(|node| address(usize::from(number) - 1, node));
     let builder = world
         .empty_builder()
         .nodes(addresses.map(|it| it.to_string()));

@@ -1,30 +1,24 @@
 //! Tests that waiters that can't win do not keep a healthy client from the lock.
 
-use core::net::SocketAddr;
-use core::time::Duration;
-
 use quorlock_driver::{Builder, Fairness, Replication};
 use quorlock_simulation::hosts::{Flaw, Hosts};
 
-use super::{SECOND, pass};
+use super::{FOR_GOOD, SECOND, address, pass};
 
 const KEY: &str = "orders";
-const FOR_GOOD: Duration = Duration::from_hours(1);
 
-/// The bad waiters have their own address for a node, so a fault can hit only them.
-fn bad_address(node: usize) -> SocketAddr {
-    format!("127.0.0.2:{}", node + 1).parse().unwrap()
-}
+/// The host of the bad waiters. The healthy client is on host 0, so a fault can hit only them.
+const BAD: usize = 1;
 
 fn bad_builder(world: &Hosts, nodes: usize) -> Builder {
-    let urls = (0..nodes).map(|node| bad_address(node).to_string());
+    let urls = (0..nodes).map(|node| address(BAD, node).to_string());
     world.empty_builder().nodes(urls).unwrap()
 }
 
 /// Three distant nodes. The bad waiters do not reach the last one, so they need the other two.
 fn bare_quorum() -> Hosts {
     let world = Hosts::new(3, 0).distant(&[200; 3]);
-    world.partition(bad_address(2), FOR_GOOD);
+    world.partition(address(BAD, 2), FOR_GOOD);
     world
 }
 
@@ -54,7 +48,7 @@ fn assert_passes(world: &Hosts, fairness: Fairness, waiters: usize, bad: impl Fn
 fn assert_passes_flaw(flaw: Flaw, fairness: Fairness) {
     for waiters in [1, 4] {
         let world = Hosts::new(1, 0).distant(&[40]);
-        world.impair(bad_address(0), flaw, KEY);
+        world.impair(address(BAD, 0), flaw, KEY);
         assert_passes(&world, fairness, waiters, || bad_builder(&world, 1));
     }
 }

@@ -1,6 +1,5 @@
 //! Tests the procedures of `core/docs/changes.md`: an operator changes the settings of one client after the other.
 
-use core::net::SocketAddr;
 use core::time::Duration;
 use std::env;
 use std::sync::{Arc, Mutex};
@@ -12,10 +11,11 @@ use quorlock_driver::{
 use quorlock_groups::Semaphore;
 use quorlock_simulation::hosts::Hosts;
 
+use super::{FOR_GOOD, address, pass};
+
 const HOSTS: usize = 3;
 const NODES: usize = 5;
 const SECOND: Duration = Duration::from_secs(1);
-const FOR_GOOD: Duration = Duration::from_hours(1);
 
 /// Procedures that keep all promises. [`Fleet::take`] explains the steps, and [`client`] the settings.
 const SAFE: &[&str] = &[
@@ -65,13 +65,6 @@ enum Harm {
 /// The nodes are called `a` to `e`.
 fn nodes(letters: &str) -> impl Iterator<Item = usize> {
     letters.bytes().map(|it| usize::from(it - b'a'))
-}
-
-/// Each host has its own address for a node, so a partition can separate just these two.
-fn address(host: usize, node: usize) -> SocketAddr {
-    format!("127.0.0.{}:{}", host + 1, node + 1)
-        .parse()
-        .unwrap()
 }
 
 /// A client and its lease. The settings are its nodes, and then words: `max_ttl` and `ttl` raise these from 2 s to 10 s,
@@ -321,7 +314,7 @@ fn waiters_that_lack_replicas_let_a_client_without_that_setting_pass() {
             let _old: Vec<_> = (0..waiters)
                 .map(|_| world.spawn(wait(" replicas")))
                 .collect();
-            super::pass(&world, 2 * SECOND);
+            pass(&world, 2 * SECOND);
             let granted = world.run(wait("")).map(|_| world.time());
             let is_soon = granted
                 .as_ref()
