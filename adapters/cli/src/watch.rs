@@ -29,6 +29,9 @@ const NAME_LIMIT: Duration = Duration::from_secs(2);
 /// while. That pause is the time of the wait, multiplied by this number. At most one second of the wait counts.
 const NAME_BACKOFF: u32 = 8;
 
+/// A shorter wait for a name causes no pause. Holders that come during a pause stay without a name, except in a terminal.
+const NAME_DELAY: Duration = Duration::from_millis(500);
+
 /// How many states of the lock may wait for the output. That is enough for [`NAME_LIMIT`].
 const BACKLOG: usize = 16;
 
@@ -98,7 +101,8 @@ async fn print(
     let mut ask_at = Instant::now();
     while !is_closed(&out) && receiver.recv_many(&mut readings, BACKLOG).await > 0 {
         let (asked, locks) = (Instant::now(), readings.iter().map(|it| &it.status));
-        if ask_at <= asked && !observer.find_holders(locks, NAME_LIMIT).await {
+        let has_failed = ask_at <= asked && !observer.find_holders(locks, NAME_LIMIT).await;
+        if has_failed && asked.elapsed() >= NAME_DELAY {
             ask_at = Instant::now() + asked.elapsed().min(Duration::from_secs(1)) * NAME_BACKOFF;
         }
         for reading in readings.drain(..) {

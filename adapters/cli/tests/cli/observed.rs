@@ -423,12 +423,15 @@ fn new_holders_are_named_after_the_password_has_changed() {
     set_password("old");
     let path = file.to_str().unwrap();
     let options = ["--user", "ada", "--password-file", path, "key"];
-    let watch = Running::start(quorlock_on("watch", &fleet.urls(), &options));
+    // each refused login takes a round trip, which is no reason to stop asking for names
+    let distant = Proxy::start(fleet[0].address());
+    distant.switch_both(Link::Delay(Duration::from_millis(50)));
+    let watch = Running::start(quorlock_on("watch", &[distant.url()], &options));
     thread::sleep(Duration::from_secs(1));
     // the file gets the new password before the server does
     fs::write(&file, "new").unwrap();
     let _nameless = hold_as(&fleet[0], "orders", "a");
-    thread::sleep(Duration::from_secs(1));
+    thread::sleep(Duration::from_millis(600));
     set_password("new");
     let _holder = hold_as(&fleet[0], "billing", "b");
     thread::sleep(Duration::from_secs(1));
