@@ -41,12 +41,12 @@ use core::time::Duration;
 use super::adoption::{self, Adoption};
 use super::context::{Context, Validity};
 use super::counters::Counters;
+use super::failure_streak::{AFTER_STREAK, FailureStreak};
 use super::fairness::{FairQueue, Places, WaiterId};
 use super::history::History;
 use super::next_owner::NextOwner;
 use super::release::PendingRelease;
 use super::round::{Round, RoundAnswer, SplitVote, Vote};
-use super::slow_waiter::AFTER_STREAK;
 use super::split_vote::{self, MAX_KEPT, SplitStep};
 use crate::cluster::redirect::RedirectTarget;
 use crate::event::AcquireFailure;
@@ -778,6 +778,7 @@ impl Acquisition {
             return self.lose_round(cx, Round { is_late, ..round });
         };
         cx.learn_from(&round);
+        cx.failures = FailureStreak::NONE;
         if let Some(history) = &mut self.history {
             if let Some(delay) = history.former_holder.delay(cx.now, &round) {
                 return self.wait_for_former_holder(cx, round, cx.now + delay);
@@ -882,7 +883,13 @@ impl Acquisition {
         }
         // if each quorum needs a useless node, no other client can win either
         let may_be_in_the_way = !round.asked.is_empty() && round.group.suffices_without(useless);
-        let keeps_failing = may_be_in_the_way && history.failures.add(cx, round);
+        let timing = &cx.config.timing;
+        if may_be_in_the_way {
+            cx.failures.add(timing, round.started, cx.now);
+            history.failures.add(timing, round.started, cx.now);
+            history.failures.join(cx.failures);
+        }
+        let keeps_failing = may_be_in_the_way && history.failures.is_long(timing, round.started);
         let Some(rank) = self.waiter_id().map(WaiterId::rank) else {
             return;
         };
@@ -1024,8 +1031,10 @@ impl Acquisition {
     pub(crate) fn on_node_change(&mut self, cx: &mut Context, node: NodeId) -> Next {
         let keys = &self.request.keys;
         let is_eligible = cx.nodes.eligible.contains(node);
-        let lately = cx.now.saturating_sub(cx.config.timing.round_timeout);
-        let keeps_failing = self.history().failures.is_long(cx, lately);
+        let timing = &cx.config.timing;
+        let is_long =
+            |it: FailureStreak| it.is_long(timing, cx.now.saturating_sub(timing.round_timeout));
+        let keeps_failing = is_long(self.history().failures) || is_long(cx.failures);
         match &mut self.state {
             State::Acquiring(round) if round.group.voters.contains(node) => {
                 let round = *round;

@@ -15,6 +15,7 @@ pub(crate) mod context;
 mod counters;
 mod deleted_key;
 mod failure;
+mod failure_streak;
 pub(crate) mod fairness;
 mod history;
 pub(crate) mod lease;

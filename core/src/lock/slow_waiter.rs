@@ -1,4 +1,4 @@
-//! Notices a waiter that can't win a round, so that it lets the others pass. It is too far from the nodes, or needs a failing one.
+//! Notices a waiter that is too far from the nodes to win a round, and moves it back in the fair queue.
 //!
 //! A round may take half of the lease. If a quorum needs longer to answer, the waiter can't win. But its commands still renew its
 //! places. If it stayed first in the queue, other clients would hardly ever get the lock.
@@ -6,12 +6,6 @@
 //! A frozen node also makes rounds time out, and that must not change the order. So one late answer only marks the node as slow.
 //! The waiter moves back if another round times out after that, and the node is late again. It gets its old rank again when a
 //! quorum answers in time. A node that waits for missing replicas is late for all clients, so its answers do not count.
-//!
-//! Errors, broken connections and missing replicas usually hit all clients too. But other clients may have a better network, need
-//! fewer replicas, or reach other nodes. So after a [`FailureStreak`] of some seconds, a waiter pauses longer each time that it
-//! fails. A fair waiter also goes to the end of the queue.
-
-use core::time::Duration;
 
 use super::context::Context;
 use super::round::Round;
@@ -20,9 +14,6 @@ use crate::time::Instant;
 
 /// New waiters go first for this many round trips of the slow waiter. Its next try then holds them up for about two round trips.
 const ROUND_TRIPS: u32 = 16;
-
-/// The longest pause of a waiter that keeps failing. Other clients need that time to learn of its release, and to take the lock.
-pub(super) const AFTER_STREAK: Duration = Duration::from_secs(1);
 
 /// The answers that a waiter has got only after their rounds had timed out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -80,41 +71,5 @@ impl LateAnswers {
         let new_rank = cx.nodes.clock(node)?.at_least(cx.now + delay);
         self.former_rank.get_or_insert(rank);
         Some(new_rank)
-    }
-}
-
-/// Rounds in which a waiter may have taken the key or a place, but has lost because too many nodes have failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct FailureStreak {
-    /// The end of the first such round.
-    first: Instant,
-    /// The end of the last such round.
-    last: Instant,
-}
-
-impl FailureStreak {
-    pub(super) const NONE: Self = Self {
-        first: Instant::NEVER,
-        last: Instant::ORIGIN,
-    };
-
-    /// Adds a round that ends now. Returns true if the streak has lasted for `round_timeout`. A gap of that length, and of at
-    /// least 2 s, begins a new one.
-    pub(super) fn add(&mut self, cx: &Context, round: &Round) -> bool {
-        let limit = cx.config.timing.round_timeout;
-        // the waiter's own pauses must not end the streak
-        let goes_on = round.started < self.last + limit.max(AFTER_STREAK * 2);
-        self.first = if goes_on {
-            self.first.min(cx.now)
-        } else {
-            cx.now
-        };
-        self.last = cx.now;
-        self.first + limit <= round.started
-    }
-
-    /// Whether the streak has lasted for `round_timeout`, and its last round has ended at `since` or later.
-    pub(super) fn is_long(&self, cx: &Context, since: Instant) -> bool {
-        since <= self.last && self.first + cx.config.timing.round_timeout <= self.last
     }
 }

@@ -7,15 +7,15 @@
 //! ```
 //!
 //! If too few nodes vote, the lock pauses for up to a second, or until a quorum is back. If nodes fail during the rounds, the pause
-//! grows from round to round. After [some seconds](super::slow_waiter::FailureStreak) of that, it is up to a second too.
+//! grows from round to round. After [some seconds](super::failure_streak) of that, it is up to a second too.
 
 use core::time::Duration;
 
 use super::acquire::{Acquisition, Next, RetryPlan, State};
 use super::adoption;
 use super::context::Context;
+use super::failure_streak::AFTER_STREAK;
 use super::round::{Round, Vote};
-use super::slow_waiter::AFTER_STREAK;
 use super::split_vote::{MAX_KEPT, SAME_TIME};
 use crate::event::AcquireFailure;
 use crate::nodes::id::{NodeId, NodeSet};
@@ -63,7 +63,8 @@ impl Acquisition {
         };
         let blocked_on = round.blocked_on();
         let no_quorum = reason == AcquireFailure::Unreachable && !round.redirects.any();
-        let mut at = if self.history().failures.is_long(cx, round.started) {
+        let failures = self.history().failures;
+        let mut at = if failures.is_long(&cx.config.timing, round.started) {
             cx.now + cx.random.jitter(AFTER_STREAK)
         } else if no_quorum && cx.lacks_quorum(&self.request.keys) {
             cx.now + cx.random.jitter(WITHOUT_NODES)

@@ -467,6 +467,39 @@ fn a_waiter_moves_back_if_errors_or_missing_replicas_last_for_a_round_timeout() 
     }
 }
 
+#[test]
+fn a_new_waiter_goes_on_with_the_streak_of_its_client_until_that_wins_a_lock() {
+    for wins in [false, true] {
+        let (mut world, lock, _) = waiting(3);
+        world.down(2);
+        let (mut round, _) = next_round(&mut world);
+        let end = world.now + 2 * config(3).timing.round_timeout;
+        while world.now < end {
+            moves_back(&mut world, &mut round, &failed("OOM full"));
+        }
+        world.set.cancel(world.now, lock);
+        if wins {
+            let other = AcquireRequest {
+                keys: Keys::new(["other"]).unwrap(),
+                ..in_order(millis(PLACE))
+            };
+            world.set.acquire(world.now, other).unwrap();
+            let (round, _) = next_round(&mut world);
+            world.answer_all(&round, &Said::Done);
+        }
+        world
+            .set
+            .acquire(world.now, in_order(millis(PLACE)))
+            .unwrap();
+        let (mut round, _) = next_round(&mut world);
+        world.now += millis(1);
+        assert_eq!(
+            moves_back(&mut world, &mut round, &failed("OOM full")),
+            !wins
+        );
+    }
+}
+
 /// The first answers decide a round, so the waiter does not know yet that the other nodes give the same one.
 #[test]
 fn a_waiter_keeps_its_rank_while_no_client_can_get_a_quorum() {

@@ -1,5 +1,7 @@
 //! Tests that waiters that can't win do not keep a healthy client from the lock.
 
+use core::time::Duration;
+
 use quorlock_driver::{Builder, Fairness, Replication};
 use quorlock_simulation::hosts::{Flaw, Hosts};
 
@@ -22,9 +24,22 @@ fn bare_quorum() -> Hosts {
     world
 }
 
-/// Bad waiters queue up behind a holder. After its release, a healthy client must get the lock five times, each within a minute.
+/// The bad waiters never give up.
 #[track_caller]
 fn assert_passes(world: &Hosts, fairness: Fairness, waiters: usize, bad: impl Fn() -> Builder) {
+    assert_passes_loops(world, fairness, waiters, Duration::MAX, bad);
+}
+
+/// Bad waiters queue up behind a holder, and ask again when their `patience` ends. After the release, a healthy client must get the
+/// lock five times, each within a minute.
+#[track_caller]
+fn assert_passes_loops(
+    world: &Hosts,
+    fairness: Fairness,
+    waiters: usize,
+    patience: Duration,
+    bad: impl Fn() -> Builder,
+) {
     let healthy = world.builder().fairness(fairness).build().unwrap();
     // a wrong clock puts its node in quarantine at first
     pass(world, 15 * SECOND);
@@ -32,7 +47,10 @@ fn assert_passes(world: &Hosts, fairness: Fairness, waiters: usize, bad: impl Fn
     let wait = |_| {
         let client = bad().fairness(fairness).build().unwrap();
         pass(world, SECOND / 27);
-        world.spawn(client.lock(KEY).acquire())
+        world.spawn(async move {
+            let ask = || client.lock(KEY).acquire_within(patience);
+            while ask().await.is_err_and(|it| !it.is_final()) {}
+        })
     };
     let waiters: Vec<_> = (0..waiters).map(wait).collect();
     pass(world, 2 * SECOND);
@@ -62,6 +80,20 @@ fn waiters_whose_connections_break_let_others_pass() {
 #[test]
 fn waiters_whose_replies_get_lost_let_others_pass() {
     assert_passes_flaw(Flaw::OneWay, Fairness::Off);
+}
+
+/// Each request is too short for a streak of its own.
+#[test]
+fn loops_of_short_waits_let_others_pass() {
+    for flaw in [Flaw::Breaks, Flaw::OneWay] {
+        for (waiters, patience) in [(1, SECOND / 2), (1, SECOND * 3), (3, SECOND)] {
+            let world = Hosts::new(1, 0).distant(&[40]);
+            world.impair(address(BAD, 0), flaw, KEY);
+            assert_passes_loops(&world, Fairness::Off, waiters, patience, || {
+                bad_builder(&world, 1)
+            });
+        }
+    }
 }
 
 /// Without a connection, the waiters must still find the end of the queue.
