@@ -32,7 +32,9 @@ pub enum BuildError {
         fault: SeedFault,
     },
     /// Two nodes are databases of one server, which would vote twice.
-    #[error("{first} and {second} are one server, which must not vote twice: give another server")]
+    #[error(
+        "{first} and {second} are one server, which must not vote twice: remove one of the two, or give another server"
+    )]
     SameServer {
         /// The name of one node.
         first: String,

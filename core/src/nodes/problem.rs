@@ -209,8 +209,8 @@ impl fmt::Display for Problem {
             Self::Replaced => f.write_str("the server of the key has changed while this host waited: it was restarted or replaced, or the slot has moved"),
             Self::SameServer(other) => write!(
                 f,
-                "is the same server as {other}, and one server must not vote twice: give another \
-                 server. All sentinels of one primary belong in one URL"
+                "is the same server as {other}, and one server must not vote twice: remove one of the two, or give \
+                 another server. All sentinels of one primary belong in one URL"
             ),
             Self::Server(error) => write!(f, "{error}"),
             Self::Silent => f.write_str("no answer"),
