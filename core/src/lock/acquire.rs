@@ -41,7 +41,7 @@ use core::time::Duration;
 use super::adoption::{self, Adoption};
 use super::context::{Context, Validity};
 use super::counters::Counters;
-use super::failure_streak::{AFTER_STREAK, FailureStreak};
+use super::failure_streak::AFTER_STREAK;
 use super::fairness::{FairQueue, Places, WaiterId};
 use super::history::History;
 use super::next_owner::NextOwner;
@@ -778,7 +778,8 @@ impl Acquisition {
             return self.lose_round(cx, Round { is_late, ..round });
         };
         cx.learn_from(&round);
-        cx.failures = FailureStreak::NONE;
+        cx.failures
+            .end(&cx.config.timing, self.request.keys.first(), cx.now);
         if let Some(history) = &mut self.history {
             if let Some(delay) = history.former_holder.delay(cx.now, &round) {
                 return self.wait_for_former_holder(cx, round, cx.now + delay);
@@ -871,7 +872,7 @@ impl Acquisition {
     /// Counts a round in which too many nodes have failed. Other clients may still be able to win, so a fair waiter gives up its
     /// places if it keeps failing, or gets a permanent error.
     fn let_others_pass(&mut self, cx: &mut Context, round: &Round) {
-        let history = self.history_mut();
+        let history = self.history();
         // a node is useless if it answers with an error, or has a key that lasts longer than any lease
         let max_ttl = cx.config.max_ttl.as_duration();
         let useless = history.refusers(round, |it| {
@@ -883,25 +884,27 @@ impl Acquisition {
         }
         // if each quorum needs a useless node, no other client can win either
         let may_be_in_the_way = !round.asked.is_empty() && round.group.suffices_without(useless);
-        let timing = &cx.config.timing;
         if may_be_in_the_way {
-            cx.failures.add(timing, round.started, cx.now);
-            history.failures.add(timing, round.started, cx.now);
-            history.failures.join(cx.failures);
+            let key = self.request.keys.first();
+            cx.failures.add(&cx.config, key, round.started, cx.now);
         }
-        let keeps_failing = may_be_in_the_way && history.failures.is_long(timing, round.started);
         let Some(rank) = self.waiter_id().map(WaiterId::rank) else {
             return;
         };
-        if keeps_failing {
+        if may_be_in_the_way && self.keeps_failing(cx, round.started) {
             return self.queue_again(cx, rank.max(cx.end_of_queue(round.group)));
         }
-        let history = self.history();
         let forbidden = history.refusers(round, |it| it.problem.is_permanent());
         if !forbidden.is_empty() {
             // clients with other permissions may win during our pause
             self.queue_again(cx, rank);
         }
+    }
+
+    /// Whether the rounds for this key keep failing, and one has failed at `since` or later. An adoption has no time for long pauses.
+    pub(super) fn keeps_failing(&self, cx: &Context, since: Instant) -> bool {
+        let key = self.request.keys.first();
+        self.request.adopts.is_none() && cx.failures.is_long(&cx.config.timing, key, since)
     }
 
     /// When an immediate retry of a lost round would end. `None` if there is no time for it.
@@ -1031,10 +1034,8 @@ impl Acquisition {
     pub(crate) fn on_node_change(&mut self, cx: &mut Context, node: NodeId) -> Next {
         let keys = &self.request.keys;
         let is_eligible = cx.nodes.eligible.contains(node);
-        let timing = &cx.config.timing;
-        let is_long =
-            |it: FailureStreak| it.is_long(timing, cx.now.saturating_sub(timing.round_timeout));
-        let keeps_failing = is_long(self.history().failures) || is_long(cx.failures);
+        let lately = cx.now.saturating_sub(cx.config.timing.round_timeout);
+        let keeps_failing = self.keeps_failing(cx, lately);
         match &mut self.state {
             State::Acquiring(round) if round.group.voters.contains(node) => {
                 let round = *round;

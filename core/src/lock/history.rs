@@ -7,7 +7,6 @@ use super::contention::Contention;
 use super::context::Context;
 use super::counters::Counters;
 use super::deleted_key::FormerHolder;
-use super::failure_streak::FailureStreak;
 use super::round::{Round, SplitVote};
 use super::slow_waiter::LateAnswers;
 use crate::nodes::id::{NodeId, NodeSet};
@@ -39,7 +38,6 @@ pub(crate) struct History {
     pub(super) former_holder: FormerHolder,
     pub(super) counters: Counters,
     pub(super) late_answers: LateAnswers,
-    pub(super) failures: FailureStreak,
     /// How many rounds in a row have followed a lost one at once, mostly because the token was too low. A pause resets it, unless
     /// it only waits a short time for a quorum.
     pub(super) immediate_retries: u32,
@@ -60,7 +58,6 @@ impl History {
         former_holder: FormerHolder::NONE,
         counters: Counters::new(None),
         late_answers: LateAnswers::NONE,
-        failures: FailureStreak::NONE,
         immediate_retries: 0,
         known_alive: NodeSet::EMPTY,
     };

@@ -63,8 +63,7 @@ impl Acquisition {
         };
         let blocked_on = round.blocked_on();
         let no_quorum = reason == AcquireFailure::Unreachable && !round.redirects.any();
-        let failures = self.history().failures;
-        let mut at = if failures.is_long(&cx.config.timing, round.started) {
+        let mut at = if self.keeps_failing(cx, round.started) {
             cx.now + cx.random.jitter(AFTER_STREAK)
         } else if no_quorum && cx.lacks_quorum(&self.request.keys) {
             cx.now + cx.random.jitter(WITHOUT_NODES)

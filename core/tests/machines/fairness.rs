@@ -468,8 +468,14 @@ fn a_waiter_moves_back_if_errors_or_missing_replicas_last_for_a_round_timeout() 
 }
 
 #[test]
-fn a_new_waiter_goes_on_with_the_streak_of_its_client_until_that_wins_a_lock() {
-    for wins in [false, true] {
+fn a_new_waiter_goes_on_with_the_streak_of_its_key_until_that_is_won() {
+    // the key that the client wins in between, the key of the new waiter, and whether that moves back after its first failure
+    for (won, wanted, expected) in [
+        (None, "key", true),
+        (None, "other", false),
+        (Some("other"), "key", true),
+        (Some("key"), "key", false),
+    ] {
         let (mut world, lock, _) = waiting(3);
         world.down(2);
         let (mut round, _) = next_round(&mut world);
@@ -478,25 +484,26 @@ fn a_new_waiter_goes_on_with_the_streak_of_its_client_until_that_wins_a_lock() {
             moves_back(&mut world, &mut round, &failed("OOM full"));
         }
         world.set.cancel(world.now, lock);
-        if wins {
-            let other = AcquireRequest {
-                keys: Keys::new(["other"]).unwrap(),
+        let ask = |world: &mut World, key: &'static str| {
+            let keys = Keys::new([key]).unwrap();
+            let request = AcquireRequest {
+                keys,
                 ..in_order(millis(PLACE))
             };
-            world.set.acquire(world.now, other).unwrap();
-            let (round, _) = next_round(&mut world);
+            (
+                world.set.acquire(world.now, request).unwrap(),
+                next_round(world).0,
+            )
+        };
+        if let Some(key) = won {
+            let (lock, round) = ask(&mut world, key);
             world.answer_all(&round, &Said::Done);
+            world.set.detach(world.now, lock).unwrap();
         }
-        world
-            .set
-            .acquire(world.now, in_order(millis(PLACE)))
-            .unwrap();
-        let (mut round, _) = next_round(&mut world);
+        let (_, mut round) = ask(&mut world, wanted);
         world.now += millis(1);
-        assert_eq!(
-            moves_back(&mut world, &mut round, &failed("OOM full")),
-            !wins
-        );
+        let has_moved = moves_back(&mut world, &mut round, &failed("OOM full"));
+        assert_eq!(has_moved, expected, "{won:?}, then {wanted}");
     }
 }
 
