@@ -29,7 +29,8 @@ const NAME_LIMIT: Duration = Duration::from_secs(2);
 /// while. That pause is the time of the wait, multiplied by this number. At most one second of the wait counts.
 const NAME_BACKOFF: u32 = 8;
 
-/// A shorter wait for a name causes no pause. Holders that come during a pause stay without a name, except in a terminal.
+/// A failed search for a name causes a pause only if it took at least this long. Holders that come during a pause get no name,
+/// except in a terminal.
 const NAME_DELAY: Duration = Duration::from_millis(500);
 
 /// How many states of the lock may wait for the output. That is enough for [`NAME_LIMIT`].
