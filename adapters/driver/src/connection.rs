@@ -188,6 +188,9 @@ impl Transport {
 
     /// Starts to check whether the node answers on a second connection.
     pub(crate) fn probe(&mut self, runtime: &Arc<dyn Runtime>) {
+        if matches!(&self.state, SocketState::Up(stream) if !stream.allows_probes()) {
+            return;
+        }
         // sentinels may be slow, or name another server
         let named = self.moved.as_ref().map(|(at, _)| Target::Fixed(at.clone()));
         let target = named.unwrap_or_else(|| self.target.clone());

@@ -124,6 +124,12 @@ pub trait Stream: Send {
     /// # Errors
     /// The connection has failed.
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>>;
+
+    /// Whether the client may test a silent node on a second stream, and replace this stream if the node answers there. The
+    /// default is true. Return false if both streams would use the same connection.
+    fn allows_probes(&self) -> bool {
+        true
+    }
 }
 
 /// Writes all of `bytes`.

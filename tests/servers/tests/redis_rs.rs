@@ -26,7 +26,7 @@ use quorlock_redis::{
 use quorlock_tests::conformance;
 use quorlock_tests::conformance::{Adapter, Background, wait_for_releases, wait_until};
 use quorlock_tests::connection::Connection;
-use quorlock_tests::servers::{Options, Server};
+use quorlock_tests::servers::{Options, Server, calls};
 use redis::aio::{ConnectionLike, ConnectionManager, ConnectionManagerConfig};
 use redis::{Cmd, Pipeline, RedisFuture, Value};
 
@@ -544,6 +544,57 @@ fn commands_keep_their_order_on_a_crowded_connection() {
                 .unwrap();
             assert_eq!(&reply, expected);
         }
+    });
+}
+
+/// A connection that answers in order, and needs 1.2 s for each pipeline with an inspection of the key `slow`.
+#[derive(Clone)]
+struct Slow(Arc<tokio::sync::Mutex<ConnectionManager>>);
+
+impl ConnectionLike for Slow {
+    fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
+        Box::pin(async move { self.0.lock().await.req_packed_command(command).await })
+    }
+
+    fn req_packed_commands<'a>(
+        &'a mut self,
+        commands: &'a Pipeline,
+        offset: usize,
+        count: usize,
+    ) -> RedisFuture<'a, Vec<Value>> {
+        Box::pin(async move {
+            let mut inner = self.0.lock().await;
+            if String::from_utf8_lossy(&commands.get_packed_pipeline()).contains("\nslow\r") {
+                tokio::time::sleep(Duration::from_millis(1_200)).await;
+            }
+            inner.req_packed_commands(commands, offset, count).await
+        })
+    }
+
+    fn get_db(&self) -> i64 {
+        0
+    }
+}
+
+/// A probe would use the same connection. Its answer would come between two pipelines, and make the second one look lost.
+#[test]
+fn a_slow_connection_is_not_replaced() {
+    let server = Server::start_aged(&Options::new(), Duration::from_hours(1));
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = redis::Client::open(server.url()).unwrap();
+        let connection = client.get_connection_manager().await.unwrap();
+        let connection = Slow(Arc::new(connection.into()));
+        let builder = quorlock_redis::builder([("node", connection)]).unwrap();
+        let client = builder.build().unwrap();
+        client.inspect("fast").await.unwrap();
+        let loads = calls(&server, "script|load");
+        assert!(loads > 0, "a handshake loads the scripts");
+        for _ in 0..45 {
+            let client = client.clone();
+            tokio::spawn(async move { client.inspect("slow").await });
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(calls(&server, "script|load"), loads);
     });
 }
 

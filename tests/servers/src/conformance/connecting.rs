@@ -80,9 +80,6 @@ pub fn one_byte_at_a_time(adapter: &dyn Adapter) {
     // the handshake sends all scripts, which takes seconds byte by byte on a busy machine
     let timing = Timing {
         connect_timeout: Duration::from_secs(30),
-        // redis-rs returns only whole pipelines, so a node looks silent until the last byte has come
-        stall_after: Duration::from_secs(10),
-        stall_limit: Duration::from_secs(30),
         ..Timing::DEFAULT
     };
     let client = client(&bench.runtime, &urls(&proxies), |it| it.timing(timing));
