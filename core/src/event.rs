@@ -37,6 +37,9 @@ impl LockId {
 /// What happened to a lock or a node. A lock first gets `Acquired` or `AcquireFailed`. After `Acquired` there can be any number
 /// of `Extended` and `ExtendFailed`, and then either `Lost` or `Released`. If you release a lock after `Lost`, it still gets
 /// `Released`. If you cancel or detach a lock, it gets no new events.
+///
+/// If you don't poll, events pile up. From four times [`Limits::locks`](crate::Limits) plus 1,024 events on, the client drops new
+/// `Extended`, `ExtendFailed` and `Node` events. It never drops the others.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
     /// A quorum granted the lock.

@@ -124,7 +124,7 @@ pub(crate) struct RetryPlan {
     pub(super) no_quorum: bool,
     /// Nodes where another owner seems to have the key.
     pub(super) blocked_on: NodeSet,
-    /// The message of a release has named this waiter as the next one in the fair queue.
+    /// The message of a release has named this waiter as the next one in the fair queue, or the waiter may have missed that message.
     pub(super) is_next: bool,
 }
 
@@ -238,7 +238,7 @@ impl Acquisition {
         }
     }
 
-    /// Whether it has lost a round, or has inherited a lost round from the lock before it in the queue.
+    /// Whether the history has a last round: a lost one, one that kept its grants, or one inherited in the key queue.
     pub(crate) fn has_lost_round(&self) -> bool {
         self.history().last_round.is_some()
     }
@@ -689,7 +689,7 @@ impl Acquisition {
         {
             round.split.rival_nodes.insert(node);
         }
-        // the key may be that of our own last round, which does not show that the former holder is gone
+        // Ignore the key if our own release is still pending there. The key may be ours, so it says nothing about the former holder.
         let is_ours =
             |it: &PendingRelease| it.keys == self.request.keys && it.outstanding().contains(node);
         if self.history().former_holder.is_unaware(cx.now) && cx.releases.values().any(is_ours) {
@@ -802,7 +802,7 @@ impl Acquisition {
         Next::Stay
     }
 
-    /// Releases what the round may have taken. Then starts the next round, or fails.
+    /// Releases what the round may have taken. Then the lock retries at once, pauses, asks for a subscription, or fails.
     fn lose_round(&mut self, cx: &mut Context, round: Round) -> Next {
         let reason = self.failure(cx, &round);
         let adoption = self.adoption();
@@ -814,14 +814,14 @@ impl Acquisition {
             // the waiter may be too far away to win any round, so it must not hold up the others for longer
             places.forget_lateness();
         }
-        // A very slow node may still be stalled when we retry, so that the retry finds no quorum. Then the round after the pause
-        // counts as the retry, and keeps the lead of the token. That holds for one `round_timeout` at most.
+        // An immediate retry may find no quorum if a very slow node is still stalled. Then `immediate_retries` survives the pause, so
+        // the next token keeps its lead. This stops one `round_timeout` after the first round began.
         let postpones_retry = round.asked.is_empty()
             && cx.now < round.split.first_started + cx.config.timing.round_timeout
             && cx.lacks_quorum(&self.request.keys);
         let wait = self.request.wait;
-        // The rivals may have given up already, because they have seen a key on the node that breaks the tie. If this try failed
-        // too, no client would get the lock.
+        // A single try retries if it has lost the tie-break only because its token was too low. Its rivals may have given up
+        // already, because they saw a key on the node that breaks the tie. If this try failed too, no client would get the lock.
         let must_go_on =
             wait == Wait::Try && adoption.is_none() && round.has_lost_tie_break_by_token();
         let history = self.history_mut();
@@ -846,7 +846,7 @@ impl Acquisition {
         }
         cx.learn_from(&round);
         self.waits_since = cx.now;
-        // an adoption has only one lease of time, and its key blocks the others anyway
+        // an adoption never lets others pass: it must win within one lease, and the detached key blocks them anyway
         if adoption.is_none() {
             self.let_others_pass(cx, &round);
         }
@@ -869,8 +869,8 @@ impl Acquisition {
         }
     }
 
-    /// Counts a round in which too many nodes have failed. Other clients may still be able to win, so a fair waiter gives up its
-    /// places if it keeps failing, or gets a permanent error.
+    /// If failed nodes have made this round lose and other clients may still win, adds the round to the failure streak of the key.
+    /// A fair waiter gives up its places if it keeps failing, or if a node has given it a permanent error.
     fn let_others_pass(&mut self, cx: &mut Context, round: &Round) {
         let history = self.history();
         // a node is useless if it answers with an error, or has a key that lasts longer than any lease
@@ -916,7 +916,7 @@ impl Acquisition {
         };
         let mut needed = Duration::ZERO;
         if round.needs_higher_token() && !round.granted.is_empty() {
-            // If the nodes that have refused the token are too far away, the retry would only keep other clients from the near ones.
+            // A retry needs time to reach the nodes that refused the token. Without that time, it would only block the nearer nodes.
             let refusals = round.token_too_low.iter();
             let refusals = refusals.filter_map(|node| self.history().refusals.of(node));
             let refused_at = refusals.map(|it| it.at).max().unwrap_or(cx.now);
@@ -931,9 +931,9 @@ impl Acquisition {
         let mut round = pending;
         round.expire();
         self.release_round(cx, &round, false);
-        // Choose the round that the error describes. Usually it is this one, and silent nodes count as failed. But if it is
-        // younger than `stall_after`, they may not have had time to answer, so use the previous round. If there is none and this
-        // one was short, do not blame silent nodes.
+        // Choose the round that the error describes. Usually it is this round, and its silent nodes count as failed. If this round
+        // is younger than `stall_after`, the nodes may not have had time to answer, so use the previous round. If there is no
+        // previous round and this round was short, use this round, but do not count its silent nodes as failed.
         let age = cx.now.duration_since(round.started);
         let queued = round.started.duration_since(self.received);
         let was_short = age < queued.max(cx.round_took * 2);
@@ -955,8 +955,8 @@ impl Acquisition {
         }
     }
 
-    /// Starts a new round. A handover keeps the nodes that have granted this one. The token is new, because the counters of the
-    /// other nodes may have passed the old one.
+    /// Starts a new round. On the nodes that have granted the old round, a handover passes the key to the new owner. The token is
+    /// new, because the counters of the other nodes may have passed the old token.
     fn start_next_round(&mut self, cx: &mut Context, mut round: Round) -> Next {
         let release = self.release_of(cx, &round);
         let (ends, split) = if round.decision() == Decision::Won {
@@ -1044,7 +1044,7 @@ impl Acquisition {
             State::BackingOff(plan)
                 if plan.no_quorum && cx.topology.concerns(keys.first(), node) =>
             {
-                // Other changes start no round: a node that comes and goes would keep thousands of waiters busy.
+                // Only a quorum or a permanent problem ends the pause. Otherwise a flapping node would keep thousands of waiters busy.
                 let problem = cx.nodes.problem(node, cx.now);
                 if problem.map_or_else(|| !cx.lacks_quorum(keys), |it| it.is_permanent()) {
                     // later changes must not put the round off again

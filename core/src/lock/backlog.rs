@@ -69,8 +69,8 @@ const LOCKS_PER_RENEWAL: usize = 8;
 /// Holds automatic renewals back until a quorum of the nodes has few unanswered ones. A slow minority may have one for each lock.
 ///
 /// A client with 10,000 locks must not send 10,000 renewals at once to a slow server: every acquisition and release would have to
-/// wait behind them. A lock that waits here loses no validity, because the new lease counts from the moment when the renewal is
-/// sent.
+/// wait behind them. The wait does not shorten the new lease, which counts from the start of the renewal. But the present lease
+/// can expire during the wait.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Renewals {
     /// The number of renewals that each node has not answered yet.

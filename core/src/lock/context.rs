@@ -78,7 +78,7 @@ pub(crate) struct Context {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Validity {
     pub(crate) until: Instant,
-    /// When the holder is told, shortly before the end.
+    /// When the client tells the holder that the lock is lost. That is shortly before `until`.
     pub(crate) lost_at: Instant,
 }
 
@@ -218,8 +218,8 @@ impl Context {
         }
     }
 
-    /// A quarter of [`Limits::in_flight`](crate::Limits). A new round waits while this many commands are unsent, unless it
-    /// follows a handover or keeps its grants. About as many acquires may be unanswered, so acquires use half of the limit.
+    /// A quarter of [`Limits::in_flight`](crate::Limits). While this many commands are unsent, a new round waits, unless it begins
+    /// with a handover. A node is busy at about as many unanswered commands. Unsent and unanswered together make half of the limit.
     pub(crate) fn max_unsent(&self) -> usize {
         self.config.limits.in_flight / 4
     }

@@ -47,8 +47,8 @@ impl Counters {
 
     /// Notes the counter of a node that has refused our token, so that the next token exceeds it. Returns false if it ignores the
     /// counter. That happens only if the counter is far ahead of the clocks, and:
-    /// * the token of the `pending` round already exceeds the `high_counter`, or
-    /// * `pending` or the `high_counter` is `None`, and we have lowered our token since the last pause.
+    /// * the token of the `pending` round already exceeds the [`high_counter`](Self::high_counter), or
+    /// * no round is pending or there is no high counter, and the lock has lowered its token since the last pause.
     pub(super) fn raise_or_ignore(
         &mut self,
         cx: &Context,

@@ -75,7 +75,7 @@ impl FailureStreaks {
     }
 }
 
-/// The time without such a round that ends a streak. The waiter's own pauses must be shorter.
+/// A streak ends if no further round of it starts for this long. The waiter's own pauses must be shorter.
 fn gap(timing: &Timing) -> Duration {
     timing.round_timeout.max(AFTER_STREAK * 2)
 }

@@ -95,7 +95,7 @@ pub(crate) struct Places {
     pub(crate) queue: FairQueue,
     /// Nodes that may have a place for the waiter.
     pub(crate) nodes: NodeSet,
-    /// A renewal after this time is late. The places last longer.
+    /// When the waiter should renew its places at the latest. If it is late, it asks for places that last longer.
     renewal_due: Instant,
     /// The longest time by which a renewal was late, because of slow rounds or stalled nodes.
     lateness: Duration,
@@ -133,7 +133,7 @@ impl Places {
         (self.renewal_due, self.lateness) = (Instant::NEVER, Duration::ZERO);
     }
 
-    /// The place to ask for. It also lasts if the next renewal is as late as an earlier one.
+    /// The place to ask for. It lasts for `place_ttl` plus `lateness`, in case the waiter is that late again.
     pub(crate) const fn next(&self) -> FairQueue {
         FairQueue {
             place_ttl: self.queue.place_ttl.saturating_add(self.lateness),

@@ -38,8 +38,8 @@ pub(crate) struct History {
     pub(super) former_holder: FormerHolder,
     pub(super) counters: Counters,
     pub(super) late_answers: LateAnswers,
-    /// How many rounds in a row have followed a lost one at once, mostly because the token was too low. A pause resets it, unless
-    /// it only waits a short time for a quorum.
+    /// The number of immediate retries in a row; most follow a token that was too low. A pause resets the number, unless the lock
+    /// has only just begun to wait for a quorum (see `postpones_retry` in `lose_round`).
     pub(super) immediate_retries: u32,
     /// Nodes that have shown since the last pause that they are alive. A split vote may wait for them even if they are
     /// stragglers. Normally only a grant shows that. In an adoption, or after a round has kept its grants, any answer except an

@@ -51,7 +51,7 @@ pub(crate) struct Lease {
     ttl: Ttl,
     /// Nodes that may have our key.
     may_hold: NodeSet,
-    /// Nodes that have confirmed that they have our key.
+    /// Nodes that have confirmed our key at some time. A node stays here if it later reports that it lacks the key.
     confirmed: NodeSet,
     /// The latest time at which a node can have our key if no renewal succeeds any more.
     keys_end: Instant,
@@ -68,7 +68,7 @@ pub(crate) struct Lease {
 struct Upkeep {
     /// `None` without fair queues.
     places: Option<Places>,
-    /// Nodes that certainly do not have our key, because they were never asked or have said so.
+    /// Nodes that count as lacking our key: we never asked them, they have said so, or their repair has failed.
     missing: NodeSet,
     /// Nodes that were asked by script after a `SET` or `ZADD` had failed. They may have taken the lock the first time.
     asked_twice: NodeSet,
@@ -160,7 +160,7 @@ struct Renewal {
     missing: NodeSet,
     /// Nodes where another owner has the key.
     held_by_other: NodeSet,
-    /// Nodes without a connection, or whose answer was an error or got lost.
+    /// Nodes without a connection or with too few replicas, and nodes whose answer was an error, got lost or overtook a repair.
     failed: NodeSet,
     /// Nodes that had not answered the last renewal when this one began. They are asked after that answer.
     asked_later: NodeSet,
@@ -565,7 +565,7 @@ impl Lease {
         if self.attempt != command.attempt {
             self.note_keys_end(cx);
             if needs_repair {
-                // a slow node may never answer before the next renewal
+                // repair now, although the answer is for an earlier renewal: a slow node may always answer this late
                 self.repair(cx, node.into());
             }
             if let Some(renewal) = self.pending_renewal()
@@ -649,7 +649,7 @@ impl Lease {
         renewal.outcome = match renewal.decision() {
             Decision::Pending => {
                 if is_reachable(renewal.failed) {
-                    // the other nodes may be frozen
+                    // plan to ask the failed nodes again, because the silent nodes may never answer
                     let at = retry_at(cx, cx.config.timing.retry.pause(u32::MAX), renewal.ttl);
                     self.renew_at = self.renew_at.min(at);
                 }

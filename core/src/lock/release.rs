@@ -97,8 +97,8 @@ pub(crate) struct ReportTo {
     pub(crate) had_lost: bool,
     /// A timeout at this time or later reports the release, even if answers are missing.
     pub(crate) report_by: Instant,
-    /// When the release stops waiting for answers. Usually the timeout sets this. A late answer does not, because after a pause
-    /// of the process more answers may lie unread.
+    /// When the release stops waiting for answers. Usually this is `NEVER` until `on_timeout` sets it. An answer that comes after
+    /// `report_by` does not end the wait: if the process was suspended, more answers may still be unread.
     pub(crate) waits_until: Instant,
 }
 
@@ -149,7 +149,7 @@ impl PendingRelease {
         mark: NextOwner,
         valid_until: Instant,
     ) {
-        // not for a single voter: in a cluster, a new voter may have got our key with its slot
+        // With one voter, `lacked_key` stays empty: in a cluster, our key may have moved to a new voter together with its slot.
         if voters.len() > 1 {
             self.lacked_key = voters.difference(self.targets);
         }
@@ -487,7 +487,7 @@ impl PendingRelease {
         // other clients run a job again if its mark is late
         let is_mark = self.next_owner.as_deref().is_some_and(NextOwner::is_mark);
         if self.report_to.is_none() && !is_mark && !self.retrying.is_empty() {
-            // the pause goes on: if nodes disagree, each new map moves the release again
+            // Keep the pause. If the nodes disagree about the slot, each new map moves the release and would otherwise resend it.
             (self.unsent, self.retrying) = (NodeSet::EMPTY, nodes);
         } else {
             (self.unsent, self.retrying) = (nodes, NodeSet::EMPTY);

@@ -24,7 +24,7 @@ pub(crate) struct Round {
     pub(crate) redirects: Redirects,
     /// The start of the validity, before the first byte is sent.
     pub(crate) started: Instant,
-    /// Nodes that will be asked as soon as they and a quorum are connected.
+    /// Nodes that the round will ask as soon as they are eligible, and a quorum is eligible.
     pub(crate) to_ask_later: NodeSet,
     /// Nodes that were sent the command. A node leaves this set if it redirects the command, or if it fails and can't have our key.
     pub(crate) asked: NodeSet,
@@ -35,7 +35,7 @@ pub(crate) struct Round {
     pub(crate) failed: NodeSet,
     /// Nodes that refused because their counter of tokens was not below our token.
     pub(crate) token_too_low: NodeSet,
-    /// Contended nodes that have since reported that the lock is free.
+    /// Nodes whose refusal may be out of date: they have reported a release since, or we subscribed only after we asked them.
     pub(crate) freed: NodeSet,
     /// Former voters that owe this round no answer. If one of them becomes the voter again, the round asks it again.
     pub(crate) answered_early: NodeSet,

@@ -52,9 +52,9 @@ impl SplitVote {
         }
     }
 
-    /// Whether the owner of a key competes with us. This much of its lease is `left`. A rival with a longer lease thinks that our
-    /// key is old, and releases its grants at once. So a longer key in our third round belongs to a holder, which needs our nodes
-    /// for its repair.
+    /// Whether the owner of a key is a rival. The key has this much time `left`, and our own lease is `lease`. A rival with a longer
+    /// lease takes our key for an old one, and releases its grants at once. So if a key with a longer lease is still there after we
+    /// have kept our grants twice, it belongs to a holder. That holder needs our nodes for its repair.
     pub(crate) fn is_rival(&self, now: Instant, left: Duration, lease: Duration) -> bool {
         let is_holder = left > lease + SAME_TIME && self.times_kept > 1;
         !is_holder && left + now.duration_since(self.first_started) + SAME_TIME >= lease

@@ -34,8 +34,8 @@ const LOOK_AROUND: Duration = Duration::from_secs(4);
 /// as a wrong password. With short pauses, the empty rounds of thousands of waiters would leave the client no time to connect.
 const WITHOUT_NODES: Duration = Duration::from_secs(1);
 
-/// A waiter that has lost the tie-break of a [split vote](super::split_vote) multiplies its pauses by this. It stops doing that
-/// when the node that broke the tie reports a release.
+/// Without replicas, the loser of a [tie-break](super::split_vote) multiplies its pause after a message by this. It stops when
+/// the node that broke the tie reports a release, or when the winner has had time for all its rounds.
 const DURING_SPLIT_VOTE: u32 = 100;
 
 /// With replicas, the loser of a tie-break pauses for up to this many timeouts of `WAIT`. The winner needs two rounds, and each may
@@ -45,7 +45,7 @@ const WAITS_OF_WINNER: u32 = 4;
 /// How long waiters expect a message from the node that broke a tie. After that, their pauses are short again.
 /// Otherwise a node that can't publish would make them pause long after each release, and the last holder would always win.
 ///
-/// Without replicas, this is also the limit for the long pause.
+/// This also limits `two_rounds` in `back_off`, and the pause after a message (except in a split vote with replicas).
 const MUTE_AFTER: Duration = Duration::from_secs(1);
 
 /// A waiter for several keys may have this many rounds before it must pause after a message.
@@ -119,8 +119,8 @@ impl Acquisition {
                 let seen = self.history().former_holder.lease();
                 let lease = seen.map_or(own, |lease| lease.min(own));
                 pause = cx.random.jitter(look_around(free_in, lease));
-                // `free_in` may be too long, because it does not count on nodes that the round did not wait for. `until_expiry`
-                // assumes that they are free. Use the shorter time.
+                // `free_in` may be too long, because it leaves out the nodes that have failed or timed out in the round.
+                // `until_expiry` assumes that these nodes are free if they are eligible. Use the shorter time.
                 if let Some(left) = self.until_expiry(cx, blocked_on) {
                     pause = pause.min(left + margin);
                 }
@@ -456,7 +456,7 @@ impl Acquisition {
         self.pause_until(Instant::NEVER);
     }
 
-    /// Returns true if the lock waits for a latch. Then it needs no messages, because it asks the nodes when it gets the latch.
+    /// If the lock waits for a latch, clears `subscribed_on` and returns true. It asks the nodes anyway when it gets the latch.
     pub(crate) fn stop_listening_without_latch(&mut self) -> bool {
         let waits_for_latch =
             matches!(self.state, State::BackingOff(plan) if plan.waits_for_latch());

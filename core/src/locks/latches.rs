@@ -1,6 +1,6 @@
 //! Which lock of several keys may ask the nodes.
 //!
-//! Such a lock needs the latch of each of its keys. It has these latches during a round, and while it holds the keys. A lock that
+//! A waiter for several keys needs the latch of each key. It has them during a round, and while it holds the keys. A lock that
 //! can't get all latches waits for them, and may *reserve* the free ones meanwhile. A lock that has lost a round gives its
 //! latches up, and a reservation ends after a short time. So there is no deadlock, and a waiter for a held key does not hold up the
 //! waiters for its other keys.

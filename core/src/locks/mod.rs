@@ -203,8 +203,8 @@ impl Locks {
         if !is_pending {
             self.holding(lock.0, Lease::renew);
         }
-        // This renewal does not wait for capacity, so the most urgent automatic one goes with it. Otherwise a stream of such
-        // calls could keep the nodes full, and other locks would expire.
+        // The caller's renewal does not wait for capacity. So also send the most urgent automatic renewal that waits. Otherwise
+        // many calls of `extend` could use all capacity, and other locks would expire.
         if adds_renewal
             && let Some(index) = self.cx.renewals.waiting.next(|it| it == group)
             && let Some(id) = self.table.entries.id_at(index)
@@ -661,7 +661,7 @@ impl Locks {
     /// With `done_until`, the release leaves the mark of a finished job until that time.
     fn end(&mut self, id: Id, report: bool, done_until: Option<Instant>) {
         let mut timeout = self.cx.config.timing.release_timeout;
-        // A mark gets no time for replicas here, because it might expire meanwhile. `mark_done` waits as long as is safe.
+        // Only a release without a mark gets extra time for replicas: a mark might expire meanwhile. `mark_done` sets its timeout.
         if let (Some(replication), None) = (self.cx.config.replication, done_until) {
             timeout = timeout.max(replication.longest_delay());
         }

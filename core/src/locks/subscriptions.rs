@@ -33,7 +33,7 @@ use crate::wire::command::{Command, Instruction};
 const SUBSCRIBE_AGAIN: Duration = Duration::from_secs(5);
 
 impl KeyQueues {
-    /// Subscribes a lock to the releases of its keys. Returns true if some of them are new.
+    /// Subscribes a lock to the releases of its keys. Returns true if the lock now gets messages that it did not get before.
     pub(super) fn subscribe(&mut self, locks: &mut Table, cx: &mut Context, lock_id: Id) -> bool {
         let Some(lock) = locks.get(lock_id).acquisition else {
             return false;

@@ -32,9 +32,9 @@ impl Locks {
         }
     }
 
-    /// The front of a queue is free: lets the next lock ask the nodes. If `at` is set, the timer of the lock starts the round
-    /// at that time, so that many failing locks do not recurse. During a head start, the lock waits for its end if it has the
-    /// time.
+    /// Moves the next lock to the free front of a queue, and lets it ask the nodes. If `at` is set, the lock's timer starts the
+    /// round at that time; this avoids recursion when many locks fail. During a head start, the lock waits until the head start
+    /// ends, if its deadline allows that.
     pub(super) fn call_next(&mut self, queue_id: Id, at: Option<Instant>) {
         let Some(queue) = self.queues.get_mut(queue_id) else {
             return;
