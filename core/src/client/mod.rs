@@ -389,7 +389,7 @@ impl CoreClient {
     pub fn expire(&mut self, now: Instant, lock: LockId) {
         self.locks.advance(now);
         self.locks
-            .holding(lock.0, |lease, cx| lease.lose(cx, LeaseLostCause::Expired));
+            .with_lease(lock.0, |lease, cx| lease.lose(cx, LeaseLostCause::Expired));
     }
 
     /// See [`Locks::detach`].

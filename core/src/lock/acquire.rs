@@ -41,7 +41,7 @@ use core::time::Duration;
 use super::adoption::{self, Adoption};
 use super::context::{Context, Validity};
 use super::counters::Counters;
-use super::failure_streak::AFTER_STREAK;
+use super::failure_streak::PAUSE_AFTER_STREAK;
 use super::fairness::{FairQueue, Places, WaiterId};
 use super::history::History;
 use super::next_owner::NextOwner;
@@ -104,7 +104,7 @@ pub(crate) enum Next {
     /// The acquisition has failed, and has reported that. The lock ends.
     Failed,
     /// The acquisition fails for this reason. With `None`, it reports why the first lock of its key queue holds it up.
-    FailQueued(Option<AcquireFailure>),
+    FailWithoutRound(Option<AcquireFailure>),
     /// The pending round has won. A [lease](super::lease::Lease) replaces the acquisition.
     Granted(Validity),
     /// A round was lost, and the lock waits for the next one.
@@ -228,18 +228,20 @@ impl Acquisition {
                 self.decide(cx)
             }
             // the lock waits for another one, so its own last round is out of date
-            State::BackingOff(plan) if plan.waits_for_latch() => Next::FailQueued(None),
+            State::BackingOff(plan) if plan.waits_for_latch() => Next::FailWithoutRound(None),
             State::BackingOff(_) | State::WaitingForCapacity { .. } if is_past_deadline => {
                 self.fail_between_rounds(cx, None)
             }
-            State::WaitingForCapacity { .. } => Next::FailQueued(Some(AcquireFailure::Unreachable)),
+            State::WaitingForCapacity { .. } => {
+                Next::FailWithoutRound(Some(AcquireFailure::Unreachable))
+            }
             State::BackingOff(_) => self.start_round(cx),
-            State::Queued(_) => Next::FailQueued(None),
+            State::Queued(_) => Next::FailWithoutRound(None),
         }
     }
 
     /// Whether the history has a last round: a lost one, one that kept its grants, or one inherited in the key queue.
-    pub(crate) fn has_lost_round(&self) -> bool {
+    pub(crate) fn has_last_round(&self) -> bool {
         self.history().last_round.is_some()
     }
 
@@ -516,7 +518,7 @@ impl Acquisition {
             }
             places.note_asked(cx.now, on, cx.config.timing.round_timeout);
         }
-        Some(places.next())
+        Some(places.to_request())
     }
 
     /// Notes whether a node has answered this attempt in time. That may move a [slow waiter](super::slow_waiter) in the fair queues.
@@ -1025,7 +1027,7 @@ impl Acquisition {
             State::BackingOff(_) | State::WaitingForCapacity { .. } => {
                 self.fail_between_rounds(cx, Some(reason))
             }
-            State::Queued(_) => Next::FailQueued(Some(reason)),
+            State::Queued(_) => Next::FailWithoutRound(Some(reason)),
         }
     }
 
@@ -1051,7 +1053,7 @@ impl Acquisition {
                     plan.no_quorum = !keeps_failing;
                     plan.at = if keeps_failing {
                         // the new connection releases the last round's key only now, so other clients have had no chance yet
-                        cx.now + cx.random.jitter(AFTER_STREAK)
+                        cx.now + cx.random.jitter(PAUSE_AFTER_STREAK)
                     } else {
                         cx.now
                     };

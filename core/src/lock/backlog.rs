@@ -61,7 +61,7 @@ impl Backlog {
 }
 
 /// A node with fewer unanswered renewals than this has capacity for more.
-const LEAST_RENEWALS: usize = 1_024;
+const BASE_RENEWAL_LIMIT: usize = 1_024;
 
 /// With many locks, that limit rises to the number of locks divided by this.
 const LOCKS_PER_RENEWAL: usize = 8;
@@ -108,7 +108,7 @@ impl Renewals {
 
     /// Whether a quorum of `group` can take another renewal from a client with this many locks.
     pub(crate) fn have_capacity(&self, group: Group, locks: usize) -> bool {
-        let most = LEAST_RENEWALS.max(locks / LOCKS_PER_RENEWAL);
+        let most = BASE_RENEWAL_LIMIT.max(locks / LOCKS_PER_RENEWAL);
         let is_full = |node: &NodeId| self.pending_on(*node) >= most;
         group.suffices_without(group.voters.iter().filter(is_full).collect())
     }
@@ -156,13 +156,13 @@ mod tests {
     fn there_is_capacity_while_a_quorum_answers() {
         let group = Group::new(NodeSet::first(3), 2);
         let mut renewals = Renewals::default();
-        for _ in 0..LEAST_RENEWALS {
+        for _ in 0..BASE_RENEWAL_LIMIT {
             assert!(renewals.have_capacity(group, 1));
             renewals.sent(NodeSet::first(2));
         }
-        assert!(!renewals.have_capacity(group, LEAST_RENEWALS * LOCKS_PER_RENEWAL));
+        assert!(!renewals.have_capacity(group, BASE_RENEWAL_LIMIT * LOCKS_PER_RENEWAL));
         assert!(
-            renewals.have_capacity(group, (LEAST_RENEWALS + 1) * LOCKS_PER_RENEWAL),
+            renewals.have_capacity(group, (BASE_RENEWAL_LIMIT + 1) * LOCKS_PER_RENEWAL),
             "more locks"
         );
         renewals.answered(node(1));

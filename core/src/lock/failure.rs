@@ -196,7 +196,7 @@ impl Acquisition {
         reason: Option<AcquireFailure>,
     ) -> Next {
         let Some(last) = self.history().last_round else {
-            return Next::FailQueued(reason);
+            return Next::FailWithoutRound(reason);
         };
         let reason = reason.unwrap_or_else(|| self.failure(cx, &last));
         self.fail(cx, &last, reason)

@@ -15,7 +15,7 @@ use crate::config::{Config, Timing};
 use crate::time::Instant;
 
 /// The longest pause of a waiter that keeps failing. Other clients need that time to learn of its release, and to take the lock.
-pub(super) const AFTER_STREAK: Duration = Duration::from_secs(1);
+pub(super) const PAUSE_AFTER_STREAK: Duration = Duration::from_secs(1);
 
 /// The streaks of a client. A lock of several keys uses that of its first key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -77,7 +77,7 @@ impl FailureStreaks {
 
 /// A streak ends if no further round of it starts for this long. The waiter's own pauses must be shorter.
 fn gap(timing: &Timing) -> Duration {
-    timing.round_timeout.max(AFTER_STREAK * 2)
+    timing.round_timeout.max(PAUSE_AFTER_STREAK * 2)
 }
 
 #[cfg(test)]

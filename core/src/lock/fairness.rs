@@ -134,7 +134,7 @@ impl Places {
     }
 
     /// The place to ask for. It lasts for `place_ttl` plus `lateness`, in case the waiter is that late again.
-    pub(crate) const fn next(&self) -> FairQueue {
+    pub(crate) const fn to_request(self) -> FairQueue {
         FairQueue {
             place_ttl: self.queue.place_ttl.saturating_add(self.lateness),
             ..self.queue

@@ -15,7 +15,7 @@ use crate::time::Instant;
 use crate::token::{FencingToken, longest_lead};
 
 /// How long a round waits for a slow node whose vote it needs. This is longer than a round trip to another continent.
-pub(super) const SLOW_NODE: Duration = Duration::from_millis(400);
+pub(super) const SLOW_NODE_DELAY: Duration = Duration::from_millis(400);
 
 /// For this long after a node's grant has reached too few replicas, the client assumes that other clients' grants there do too.
 /// Another client's key on that node then probably does not mean that it holds the lock.
@@ -145,7 +145,7 @@ impl History {
         let accepted = Duration::from_micros(longest_lead(cx.config.max_ttl) / 2);
         let most = match self.immediate_retries {
             // a long lead costs other locks a second round, and one slow round may only mean that this client was busy
-            1 => SLOW_NODE,
+            1 => SLOW_NODE_DELAY,
             _ => cx.config.timing.round_timeout,
         };
         let took = cx.now.duration_since(split.first_started);

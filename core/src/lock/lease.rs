@@ -499,7 +499,7 @@ impl Lease {
 
     /// The timer of the lease is due: it has expired, or needs a renewal. `locks` is the number of locks in the client.
     pub(crate) fn on_timeout(&mut self, cx: &mut Context, locks: usize) {
-        self.expire(cx);
+        self.lose_if_expired(cx);
         if self.is_held {
             self.renew_or_queue(cx, locks);
         }
@@ -692,7 +692,7 @@ impl Lease {
                 .group
                 .suffices_without(self.upkeep.missing.union(connected))
             {
-                // the connected nodes can neither renew the lease nor show a loss; `on_voter_back` renews if another one connects
+                // the connected nodes can neither renew the lease nor show a loss; `on_node_change` renews if another one connects
                 self.validity.lost_at
             } else {
                 // the connected nodes can't renew the lease, but they can show that the key was deleted
@@ -790,7 +790,7 @@ impl Lease {
                     self.may_hold.remove(node);
                 }
             }
-            // the node may still lack our key, so `on_voter_back` must renew early
+            // the node may still lack our key, so `on_node_change` must renew early
             Err(CommandError::ConnectionLost) => _ = self.confirmed.remove(node),
             Ok(_) | Err(_) => _ = self.upkeep.missing.insert(node),
         }
@@ -822,7 +822,7 @@ impl Lease {
     }
 
     /// The state of a node has changed while the lock is held. If the node answers again, the lease may renew there.
-    pub(crate) fn on_voter_back(&mut self, cx: &mut Context, node: NodeId) {
+    pub(crate) fn on_node_change(&mut self, cx: &mut Context, node: NodeId) {
         let is_responsive = cx.nodes.responsive.contains(node);
         // a node that imports the key does not have its slot yet
         let imports = |it: &mut Renewal| it.redirects.asking && it.group.voters.contains(node);
@@ -897,7 +897,7 @@ impl Lease {
         self.upkeep.renewing = NodeSet::EMPTY;
         self.ask_to_renew(cx, fresh, false);
         if cx.nodes.connecting.contains(to.node) {
-            // `on_voter_back` asks the node when it is connected; the timer ends this wait
+            // `on_node_change` asks the node when it is connected; the timer ends this wait
             let pause = cx.config.timing.retry.pause(u32::MAX);
             let at = cx.now + pause.min(longest_pause(cx, ttl));
             self.renew_at = self.renew_at.min(at);
@@ -913,7 +913,7 @@ impl Lease {
     }
 
     /// Requests a new length of the lease. Returns true if a pending renewal must end first.
-    pub(crate) fn extend(&mut self, ttl: Ttl) -> bool {
+    pub(crate) fn set_wanted_ttl(&mut self, ttl: Ttl) -> bool {
         self.wanted = ttl;
         self.upkeep.renew_again = self.pending_renewal().is_some();
         self.upkeep.renew_again
@@ -940,7 +940,7 @@ impl Lease {
     }
 
     /// Reports that the lock is lost if its validity has ended or is about to end.
-    pub(crate) fn expire(&mut self, cx: &mut Context) {
+    pub(crate) fn lose_if_expired(&mut self, cx: &mut Context) {
         if self.validity.lost_at <= cx.now {
             self.lose(cx, LeaseLostCause::Expired);
         }

@@ -453,7 +453,7 @@ impl PendingRelease {
     ) -> Option<Self> {
         let nodes = places.nodes.intersection(connected);
         let waiter = places.queue.waiter.filter(|_| !nodes.is_empty())?;
-        let ends = now + places.next().place_ttl;
+        let ends = now + places.to_request().place_ttl;
         let window = AcquireWindow {
             from: ends,
             until: ends,

@@ -2,7 +2,7 @@
 //!
 //! The order of the nodes breaks the tie; it is the same for all clients. The client that has the key on the lowest-numbered node
 //! wins the tie-break. Two kinds of node do not count for this: *stragglers*, which are still silent well after the others have
-//! answered, and nodes whose key is too old to be a rival's (see [`SAME_TIME`]). The winner *keeps its grants*: it leaves its key
+//! answered, and nodes whose key is too old to be a rival's (see [`RIVAL_WINDOW`]). The winner *keeps its grants*: it leaves its key
 //! on the nodes that have granted the lock. Then it asks the other nodes again. Every other client releases its grants and waits.
 //! So one client goes on, usually without waiting for a slow or silent node; [`nodes_to_skip`] has the exceptions.
 //!
@@ -11,7 +11,7 @@
 use core::time::Duration;
 
 use super::context::Context;
-use super::history::{History, SLOW_NODE};
+use super::history::{History, SLOW_NODE_DELAY};
 use super::round::{Round, SplitVote};
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::nodes::problem::Problem;
@@ -27,7 +27,7 @@ const WAIT_FACTOR: u32 = 3;
 
 /// Clients that start within this time compete. An older key belongs to a holder, or to a crashed client. The time is long enough
 /// for a busy machine.
-pub(super) const SAME_TIME: Duration = Duration::from_millis(100);
+pub(super) const RIVAL_WINDOW: Duration = Duration::from_millis(100);
 
 /// A client waits at least this long, even if the first answers were very fast.
 const SHORTEST: Duration = Duration::from_millis(1);
@@ -56,14 +56,14 @@ impl SplitVote {
     /// lease takes our key for an old one, and releases its grants at once. So if a key with a longer lease is still there after we
     /// have kept our grants twice, it belongs to a holder. That holder needs our nodes for its repair.
     pub(crate) fn is_rival(&self, now: Instant, left: Duration, lease: Duration) -> bool {
-        let is_holder = left > lease + SAME_TIME && self.times_kept > 1;
-        !is_holder && left + now.duration_since(self.first_started) + SAME_TIME >= lease
+        let is_holder = left > lease + RIVAL_WINDOW && self.times_kept > 1;
+        !is_holder && left + now.duration_since(self.first_started) + RIVAL_WINDOW >= lease
     }
 
-    /// Whether this round has met a rival, and the first round of its series began at least `SAME_TIME` ago. Clients near
+    /// Whether this round has met a rival, and the first round of its series began at least `RIVAL_WINDOW` ago. Clients near
     /// the nodes settle a split vote sooner.
     fn lasts_long(&self, now: Instant) -> bool {
-        !self.rival_nodes.is_empty() && self.first_started + SAME_TIME <= now
+        !self.rival_nodes.is_empty() && self.first_started + RIVAL_WINDOW <= now
     }
 
     /// Keeps the grants of the round, and asks the other nodes again at this time.
@@ -181,7 +181,7 @@ pub(super) fn nodes_to_skip(
     round: &Round,
 ) -> NodeSet {
     let mut stragglers = cx.nodes.stragglers_at(cx.now);
-    let is_early = cx.now < round.started + SLOW_NODE;
+    let is_early = cx.now < round.started + SLOW_NODE_DELAY;
     // Without rivals, we may need the vote of a straggler to win. So wait for stragglers that are `known_alive`, until the round
     // is so old that they have probably frozen.
     let is_alone = round.split.rival_nodes.is_empty() && round.freed.is_empty();
@@ -245,9 +245,9 @@ fn has_only_old_keys(history: &History, round: &Round, ttl: Ttl) -> bool {
     !round.blocked_on().is_empty() && round.blocked_on().iter().all(is_old)
 }
 
-/// Whether a key with this much time `left` was set or renewed within twice [`SLOW_NODE`], if its lease is `ttl`.
+/// Whether a key with this much time `left` was set or renewed within twice [`SLOW_NODE_DELAY`], if its lease is `ttl`.
 pub(super) fn is_young(left: Option<Duration>, ttl: Ttl) -> bool {
-    let young = ttl.as_duration().saturating_sub(SLOW_NODE * 2)..=ttl.as_duration();
+    let young = ttl.as_duration().saturating_sub(SLOW_NODE_DELAY * 2)..=ttl.as_duration();
     left.is_some_and(|left| young.contains(&left))
 }
 
@@ -398,7 +398,7 @@ mod tests {
         let second = SplitVote::of(now).next();
         assert!(second.is_rival(now, lease * 2, lease));
         assert!(!second.next().is_rival(now, lease * 2, lease));
-        assert!(second.next().is_rival(now, lease + SAME_TIME, lease));
+        assert!(second.next().is_rival(now, lease + RIVAL_WINDOW, lease));
     }
 
     #[test]

@@ -14,9 +14,9 @@ use core::time::Duration;
 use super::acquire::{Acquisition, Next, RetryPlan, State};
 use super::adoption;
 use super::context::Context;
-use super::failure_streak::AFTER_STREAK;
+use super::failure_streak::PAUSE_AFTER_STREAK;
 use super::round::{Round, Vote};
-use super::split_vote::{MAX_KEPT, SAME_TIME};
+use super::split_vote::{MAX_KEPT, RIVAL_WINDOW};
 use crate::event::AcquireFailure;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::quorum::Decision;
@@ -28,15 +28,15 @@ use crate::time::Instant;
 const AFTER_EXPIRY: Duration = Duration::from_millis(2);
 
 /// The longest time after which a subscribed waiter asks again.
-const LOOK_AROUND: Duration = Duration::from_secs(4);
+const LONGEST_POLL_PAUSE: Duration = Duration::from_secs(4);
 
 /// The longest pause while too few nodes vote. It ends early when a quorum votes again, or a node has a permanent problem, such
 /// as a wrong password. With short pauses, the empty rounds of thousands of waiters would leave the client no time to connect.
-const WITHOUT_NODES: Duration = Duration::from_secs(1);
+const PAUSE_WITHOUT_QUORUM: Duration = Duration::from_secs(1);
 
 /// Without replicas, the loser of a [tie-break](super::split_vote) multiplies its pause after a message by this. It stops when
 /// the node that broke the tie reports a release, or when the winner has had time for all its rounds.
-const DURING_SPLIT_VOTE: u32 = 100;
+const SPLIT_VOTE_FACTOR: u32 = 100;
 
 /// With replicas, the loser of a tie-break pauses for up to this many timeouts of `WAIT`. The winner needs two rounds, and each may
 /// be behind an earlier `WAIT`.
@@ -44,9 +44,10 @@ const WAITS_OF_WINNER: u32 = 4;
 
 /// How long waiters expect a message from the node that broke a tie. After that, their pauses are short again.
 /// Otherwise a node that can't publish would make them pause long after each release, and the last holder would always win.
-///
-/// This also limits `two_rounds` in `back_off`, and the pause after a message (except in a split vote with replicas).
 const MUTE_AFTER: Duration = Duration::from_secs(1);
+
+/// The limit for pauses that are a multiple of the time of a round, because one round may have been very slow.
+const LONGEST_PAUSE_FOR_RIVALS: Duration = Duration::from_secs(1);
 
 /// A waiter for several keys may have this many rounds before it must pause after a message.
 const ROUNDS_WITHOUT_PAUSE: u32 = 8;
@@ -64,15 +65,15 @@ impl Acquisition {
         let blocked_on = round.blocked_on();
         let no_quorum = reason == AcquireFailure::Unreachable && !round.redirects.any();
         let mut at = if self.keeps_failing(cx, round.started) {
-            cx.now + cx.random.jitter(AFTER_STREAK)
+            cx.now + cx.random.jitter(PAUSE_AFTER_STREAK)
         } else if no_quorum && cx.lacks_quorum(&self.request.keys) {
-            cx.now + cx.random.jitter(WITHOUT_NODES)
+            cx.now + cx.random.jitter(PAUSE_WITHOUT_QUORUM)
         } else {
             cx.now + self.pause(cx, blocked_on, reason)
         };
-        let two_rounds = (cx.round_took * 2).min(MUTE_AFTER);
+        let two_rounds = (cx.round_took * 2).min(LONGEST_PAUSE_FOR_RIVALS);
         let rival_goes_on = self.has_met_rival() && !blocked_on.is_empty();
-        if self.waiter_id().is_none() && rival_goes_on && cx.round_took > SAME_TIME {
+        if self.waiter_id().is_none() && rival_goes_on && cx.round_took > RIVAL_WINDOW {
             // a distant rival needs about a round to take the nodes that we have released
             at = at.max(cx.now + cx.random.jitter(two_rounds));
         }
@@ -118,7 +119,7 @@ impl Acquisition {
                 let own = self.request.ttl.as_duration();
                 let seen = self.history().former_holder.lease();
                 let lease = seen.map_or(own, |lease| lease.min(own));
-                pause = cx.random.jitter(look_around(free_in, lease));
+                pause = cx.random.jitter(poll_pause(free_in, lease));
                 // `free_in` may be too long, because it leaves out the nodes that have failed or timed out in the round.
                 // `until_expiry` assumes that these nodes are free if they are eligible. Use the shorter time.
                 if let Some(left) = self.until_expiry(cx, blocked_on) {
@@ -310,12 +311,12 @@ impl Acquisition {
                 // node that has granted it, because that node executes our release only after the `WAIT`.
                 return cx.random.jitter(replication.timeout * WAITS_OF_WINNER);
             }
-            rounds *= DURING_SPLIT_VOTE;
+            rounds *= SPLIT_VOTE_FACTOR;
         }
         let round = cx.round_time();
         // Subtract one `round`, so that the pause is sometimes zero. If waiters always paused, a holder that asks again right
         // after its release would always win.
-        let longest = (round * rounds).min(MUTE_AFTER);
+        let longest = (round * rounds).min(LONGEST_PAUSE_FOR_RIVALS);
         cx.random.up_to(longest + round).saturating_sub(round)
     }
 
@@ -325,7 +326,7 @@ impl Acquisition {
         // released the lock. The winner's rounds also wait for replicas, which `round_took` may not include.
         let replication = cx.config.replication;
         let for_replicas = replication.map_or(Duration::ZERO, |it| it.timeout);
-        let lasts = SAME_TIME + (cx.round_took + for_replicas) * MAX_KEPT * 2;
+        let lasts = RIVAL_WINDOW + (cx.round_took + for_replicas) * MAX_KEPT * 2;
         let will_report = blocked_on.intersection(self.subscribed_on);
         let last = self.history().last_round;
         last.filter(|round| cx.now < round.started + lasts)
@@ -515,10 +516,10 @@ fn soon(cx: &mut Context) -> Instant {
 /// Automatic renewals keep at least about two thirds of the `lease` left. So if `left` is at least three fifths of the lease, the
 /// holder probably renews. The waiter then asks again within three quarters of `left`, to see the new end of the lease before the
 /// old one passes (see [`deleted_key`](super::deleted_key)).
-fn look_around(left: Duration, lease: Duration) -> Duration {
+fn poll_pause(left: Duration, lease: Duration) -> Duration {
     if left * 5 >= lease * 3 {
-        LOOK_AROUND.min(left * 3 / 4)
+        LONGEST_POLL_PAUSE.min(left * 3 / 4)
     } else {
-        LOOK_AROUND
+        LONGEST_POLL_PAUSE
     }
 }

@@ -47,7 +47,7 @@ pub(super) struct KeyQueue {
     /// Nodes that send a message when the key is released.
     pub(super) subscribed_on: NodeSet,
     /// Locks of several keys that get the messages about this key as well, in the order of their requests.
-    pub(super) subscribers: BTreeSet<(Instant, Id)>,
+    pub(super) multi_key_listeners: BTreeSet<(Instant, Id)>,
 }
 
 /// The queues of all keys.
@@ -87,7 +87,7 @@ impl KeyQueue {
     /// free.
     pub(super) fn advance(&mut self, locks: &mut Table) -> Option<Id> {
         self.front = self.waiting.pop_first().map(|(_, id)| id);
-        locks.acquiring(self.front?, |lock| {
+        locks.with_acquisition(self.front?, |lock| {
             if self.contention != Contention::NONE {
                 lock.history_mut().contention = self.contention;
             }
@@ -127,7 +127,7 @@ impl KeyQueue {
 
     /// Whether a lock waits behind the front, or a lock of several keys listens to this key.
     fn has_others(&self) -> bool {
-        !self.waiting.is_empty() || !self.subscribers.is_empty()
+        !self.waiting.is_empty() || !self.multi_key_listeners.is_empty()
     }
 
     /// Whether a lock waits for messages about this key.
@@ -177,7 +177,7 @@ impl KeyQueues {
                 head_start_ends: Instant::ORIGIN,
                 contention: Contention::NONE,
                 subscribed_on: NodeSet::EMPTY,
-                subscribers: BTreeSet::new(),
+                multi_key_listeners: BTreeSet::new(),
             })
         })
     }
@@ -292,10 +292,13 @@ mod tests {
         assert_eq!(at_front, Some(false));
         let has_subscriber = is_empty(&|queue| {
             queue.front = None;
-            queue.subscribers.insert((Instant::ORIGIN, lock));
+            queue.multi_key_listeners.insert((Instant::ORIGIN, lock));
         });
         assert_eq!(has_subscriber, Some(false));
-        assert_eq!(is_empty(&|queue| queue.subscribers.clear()), Some(true));
+        assert_eq!(
+            is_empty(&|queue| queue.multi_key_listeners.clear()),
+            Some(true)
+        );
     }
 
     #[test]

@@ -96,7 +96,7 @@ impl Latches {
                 self.waiters.remove(&(key.clone(), since, next));
             } else if self.take(locks, next, reserves) || reserves {
                 let at = if pauses { cx.head_start() } else { cx.now };
-                locks.acquiring(next, |lock| lock.pause_until(at));
+                locks.with_acquisition(next, |lock| lock.pause_until(at));
             } else if has_lost_round
                 && !self.waits_for_holder(locks, next)
                 && cx.random.next().is_multiple_of(one_in)
@@ -106,7 +106,7 @@ impl Latches {
                 self.take(locks, next, true);
                 let rounds_end = cx.now + (cx.round_took * 2).min(LONGEST_RESERVATION);
                 let at = cx.head_start().max(rounds_end);
-                locks.acquiring(next, |lock| lock.pause_until(at));
+                locks.with_acquisition(next, |lock| lock.pause_until(at));
             }
         }
     }

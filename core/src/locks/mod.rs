@@ -164,7 +164,7 @@ impl Locks {
         let has_queue = self.queues.by_key.contains_key(request.keys.first());
         let (id, is_alone) = self.table.insert(request, has_queue, &self.cx);
         if is_alone {
-            self.acquiring(id, Acquisition::ask_nodes);
+            self.with_acquisition(id, Acquisition::ask_nodes);
         } else {
             self.join_queue(id);
         }
@@ -188,12 +188,12 @@ impl Locks {
         ttl: Ttl,
     ) -> Result<usize, ExtendRequestError> {
         self.advance(now);
-        self.holding(lock.0, Lease::expire);
+        self.with_lease(lock.0, Lease::lose_if_expired);
         check_ttl(&self.cx.config, ttl)?;
         let lease = self.table.get(lock.0).lease.ok_or(UnknownLock)?;
         let group = self.cx.group(&lease.keys, self.cx.nodes.connected);
         let adds_renewal = !lease.renews_again();
-        let is_pending = self.holding(lock.0, |lease, _| lease.extend(ttl));
+        let is_pending = self.with_lease(lock.0, |lease, _| lease.set_wanted_ttl(ttl));
         let is_pending = is_pending.ok_or(UnknownLock)?;
         let is_result = |event: &&Event| {
             matches!(event, Event::Extended(Extended { lock: of, .. })
@@ -201,7 +201,7 @@ impl Locks {
         };
         let earlier = self.cx.events.iter().filter(is_result).count() + usize::from(is_pending);
         if !is_pending {
-            self.holding(lock.0, Lease::renew);
+            self.with_lease(lock.0, Lease::renew);
         }
         // The caller's renewal does not wait for capacity. So also send the most urgent automatic renewal that waits. Otherwise
         // many calls of `extend` could use all capacity, and other locks would expire.
@@ -209,7 +209,7 @@ impl Locks {
             && let Some(index) = self.cx.renewals.waiting.next(|it| it == group)
             && let Some(id) = self.table.entries.id_at(index)
         {
-            self.holding(id, Lease::renew_or_retry);
+            self.with_lease(id, Lease::renew_or_retry);
         }
         Ok(earlier)
     }
@@ -241,7 +241,7 @@ impl Locks {
         span: Duration,
     ) -> Result<(), UnknownLock> {
         self.advance(now);
-        self.holding(lock.0, Lease::expire);
+        self.with_lease(lock.0, Lease::lose_if_expired);
         let lease = self.table.get(lock.0).lease.ok_or(UnknownLock)?;
         let leaves_mark = lease.is_held && !lease.keys.are_several() && !span.is_zero();
         self.end(lock.0, true, leaves_mark.then(|| self.cx.now + span));
@@ -256,11 +256,11 @@ impl Locks {
     /// The lock is not held.
     pub fn detach(&mut self, now: Instant, lock: LockId) -> Result<(), UnknownLock> {
         self.advance(now);
-        self.holding(lock.0, Lease::expire);
+        self.with_lease(lock.0, Lease::lose_if_expired);
         let held = self.table.get(lock.0).lease.filter(|lease| lease.is_held);
         held.ok_or(UnknownLock)?;
         if let Some(queue) = self.forget(lock.0) {
-            self.call_next(queue, None);
+            self.start_next_lock(queue, None);
         }
         Ok(())
     }
@@ -337,8 +337,8 @@ impl Locks {
         let mut ids = self.table.entries.ids();
         ids.sort_by_key(|id| !self.table.is_queued(*id));
         for id in ids {
-            self.holding(id, Lease::expire);
-            self.acquiring(id, Acquisition::close);
+            self.with_lease(id, Lease::lose_if_expired);
+            self.with_acquisition(id, Acquisition::close);
             self.end(id, true, None);
         }
         // This must come last: otherwise a release that is complete at once would close the client before every lock has ended.
@@ -414,7 +414,7 @@ impl Locks {
             Answer::Set(answer) => self.on_vote(node, id, RoundAnswer::Set(answer)),
             Answer::Extend(answer) => {
                 self.cx.note_renewal(node, &answer);
-                self.holding(lock, |lease, cx| {
+                self.with_lease(lock, |lease, cx| {
                     lease.on_renewal_answer(cx, node, id, &answer);
                 });
                 self.renew_waiting(node);
@@ -433,7 +433,7 @@ impl Locks {
                 self.cx.on_release_answer(node, id, answer);
             }
             Answer::Repair(answer) => {
-                self.holding(lock, |lease, cx| lease.on_repair_answer(cx, node, &answer));
+                self.with_lease(lock, |lease, cx| lease.on_repair_answer(cx, node, &answer));
             }
             // the node has refused `TIME`, so ask it by script: the script also calls `TIME`, and its error has the details
             Answer::Clock(Err(CommandError::Refused(error))) => {
@@ -470,9 +470,9 @@ impl Locks {
         }
         while let Some(id) = self.table.entries.pop_due(now) {
             let locks = self.table.entries.len();
-            let held = self.holding(id, |lease, cx| lease.on_timeout(cx, locks));
+            let held = self.with_lease(id, |lease, cx| lease.on_timeout(cx, locks));
             if held.is_none() {
-                self.acquiring(id, Acquisition::on_timeout);
+                self.with_acquisition(id, Acquisition::on_timeout);
             }
         }
         self.inspections.on_timeout(&mut self.cx);
@@ -487,11 +487,11 @@ impl Locks {
     /// Handles only the held locks that are due at `now`.
     pub(crate) fn handle_renewals(&mut self, now: Instant) {
         let now = self.advance(now);
-        // Collect them first: `holding` sets the timer of an acquisition again, and it would be due at once.
+        // Collect them first: `with_lease` sets the timer of an acquisition again, and it would be due at once.
         let due: Vec<_> = iter::from_fn(|| self.table.entries.pop_due(now)).collect();
         let locks = self.table.entries.len();
         for id in due {
-            self.holding(id, |lease, cx| lease.on_timeout(cx, locks));
+            self.with_lease(id, |lease, cx| lease.on_timeout(cx, locks));
         }
     }
 
@@ -537,7 +537,7 @@ impl Locks {
         } else if now + CLOCK_TOLERANCE < latest && self.cx.clock_went_back != Some(latest) {
             self.cx.clock_went_back = Some(latest);
             for id in self.table.entries.ids() {
-                self.holding(id, |lease, cx| {
+                self.with_lease(id, |lease, cx| {
                     lease.lose(cx, LeaseLostCause::ClockWentBack);
                 });
             }
@@ -546,14 +546,21 @@ impl Locks {
     }
 
     /// Lets a lock act if it is not granted yet, and then does what follows for other locks.
-    fn acquiring(&mut self, id: Id, act: impl FnOnce(&mut Acquisition, &mut Context) -> Next) {
-        if let Some(next) = self.table.acquiring(id, |lock| act(lock, &mut self.cx)) {
+    fn with_acquisition(
+        &mut self,
+        id: Id,
+        act: impl FnOnce(&mut Acquisition, &mut Context) -> Next,
+    ) {
+        if let Some(next) = self
+            .table
+            .with_acquisition(id, |lock| act(lock, &mut self.cx))
+        {
             self.follow_up(id, next);
         }
     }
 
     /// Lets a lock act if it is held. If it is lost afterwards, the next waiter may try.
-    pub(crate) fn holding<T>(
+    pub(crate) fn with_lease<T>(
         &mut self,
         id: Id,
         act: impl FnOnce(&mut Lease, &mut Context) -> T,
@@ -565,7 +572,7 @@ impl Locks {
         if !is_held {
             self.latches.pass(&mut self.table, &mut self.cx, id, false);
             if let Some(queue) = self.queues.leave(&mut self.table, &self.cx, id) {
-                self.call_next(queue, None);
+                self.start_next_lock(queue, None);
             }
         }
         Some(result)
@@ -618,7 +625,7 @@ impl Locks {
     fn follow_up(&mut self, id: Id, next: Next) {
         match next {
             Next::Failed => self.on_failed(id),
-            Next::FailQueued(reason) => {
+            Next::FailWithoutRound(reason) => {
                 self.report_failure(id, reason);
                 self.on_failed(id);
             }
@@ -638,9 +645,9 @@ impl Locks {
             // The next round sees all earlier releases. Messages report the later ones.
             Next::Subscribe(reason) => {
                 if self.queues.subscribe(&mut self.table, &mut self.cx, id) {
-                    self.acquiring(id, Acquisition::start_round);
+                    self.with_acquisition(id, Acquisition::start_round);
                 } else {
-                    self.acquiring(id, |lock, cx| lock.back_off(cx, reason));
+                    self.with_acquisition(id, |lock, cx| lock.back_off(cx, reason));
                 }
             }
             Next::TakeLatches => {
@@ -649,9 +656,9 @@ impl Locks {
                     self.latches.pass(&mut self.table, &mut self.cx, id, false);
                 }
                 if self.latches.take(&self.table, id, false) {
-                    self.acquiring(id, Acquisition::ask_nodes);
+                    self.with_acquisition(id, Acquisition::ask_nodes);
                 } else {
-                    self.table.acquiring(id, Acquisition::wait_for_latch);
+                    self.table.with_acquisition(id, Acquisition::wait_for_latch);
                 }
             }
         }
@@ -692,7 +699,7 @@ impl Locks {
             if was_too_late && let Some(queue) = self.queues.get_mut(queue) {
                 queue.prefer_newest();
             }
-            self.call_next(queue, None);
+            self.start_next_lock(queue, None);
         }
     }
 
@@ -722,7 +729,7 @@ impl Locks {
         let locks = self.table.entries.len();
         while let Some(index) = self.cx.renewals.next(node, locks) {
             if let Some(id) = self.table.entries.id_at(index) {
-                self.holding(id, |lease, cx| lease.renew_or_queue(cx, locks));
+                self.with_lease(id, |lease, cx| lease.renew_or_queue(cx, locks));
             }
         }
     }
@@ -733,7 +740,7 @@ impl Locks {
             && let Some(index) = self.cx.waiting_rounds.next(has_capacity)
         {
             if let Some(id) = self.table.entries.id_at(index) {
-                self.acquiring(id, Acquisition::on_capacity);
+                self.with_acquisition(id, Acquisition::on_capacity);
             }
         }
     }

@@ -50,13 +50,13 @@ impl Locks {
                 self.table.renew_all(now);
             }
             others = changed.difference(node.into());
-            self.queues
-                .start_pushes(&mut self.table, &mut self.cx, node);
+            self.queues.resubscribe(&mut self.table, &mut self.cx, node);
             warning = self.cx.nodes.warning(node);
         }
         let is_connected = self.cx.nodes.connected.contains(node);
         if !is_connected {
-            self.queues.end_pushes(&mut self.table, &mut self.cx, node);
+            self.queues
+                .end_subscriptions(&mut self.table, &mut self.cx, node);
         }
         if is_new || self.cx.nodes.problem(node, now) != before {
             if is_connected {
@@ -76,10 +76,10 @@ impl Locks {
         let is_cluster = self.cx.topology.is_cluster();
         for id in self.table.entries.ids() {
             if is_cluster {
-                self.acquiring(id, Acquisition::follow_slot);
+                self.with_acquisition(id, Acquisition::follow_slot);
             }
-            self.holding(id, |lease, cx| lease.on_voter_back(cx, node));
-            self.acquiring(id, |lock, cx| lock.on_node_change(cx, node));
+            self.with_lease(id, |lease, cx| lease.on_node_change(cx, node));
+            self.with_acquisition(id, |lock, cx| lock.on_node_change(cx, node));
         }
         if self.cx.nodes.connecting.is_empty() {
             self.cx.rounds_before_connect = 0;
@@ -102,12 +102,12 @@ impl Locks {
             let listeners = self.queues.listeners(queue);
             let are_many = listeners.len() > MOST_LISTENERS;
             for lock in listeners {
-                self.acquiring(lock, |lock, cx| lock.on_freed(cx, node, message));
+                self.with_acquisition(lock, |lock, cx| lock.on_freed(cx, node, message));
                 if was_straggler {
-                    self.acquiring(lock, |lock, cx| lock.on_free_straggler(cx, node));
+                    self.with_acquisition(lock, |lock, cx| lock.on_free_straggler(cx, node));
                 }
                 let stop = Acquisition::stop_listening_without_latch;
-                if are_many && self.table.acquiring(lock, stop) == Some(true) {
+                if are_many && self.table.with_acquisition(lock, stop) == Some(true) {
                     self.queues.unsubscribe(&self.table, &self.cx, lock);
                 }
             }
@@ -134,8 +134,8 @@ impl Locks {
     pub(crate) fn set_slots(&mut self, map: SlotMap) {
         self.cx.topology = Topology::Cluster(map);
         for id in self.table.entries.ids() {
-            self.acquiring(id, Acquisition::follow_slot);
-            self.holding(id, Lease::follow_slot);
+            self.with_acquisition(id, Acquisition::follow_slot);
+            self.with_lease(id, Lease::follow_slot);
         }
         self.cx.retarget_releases();
     }
@@ -148,14 +148,14 @@ impl Locks {
                 if let Some(release) = id.release {
                     self.cx.redirect_release(node, release, to);
                 }
-                self.acquiring(id.sender, |lock, cx| {
+                self.with_acquisition(id.sender, |lock, cx| {
                     let next = lock.redirect_round(cx, node, id.attempt, to);
                     was_followed = next.is_some();
                     next.unwrap_or(Next::Stay)
                 });
             }
             Operation::Extend => {
-                self.holding(id.sender, |lease, cx| {
+                self.with_lease(id.sender, |lease, cx| {
                     was_followed = lease.redirect_renewal(cx, id.attempt, to);
                 });
                 if was_followed {

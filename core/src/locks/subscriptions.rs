@@ -50,7 +50,7 @@ impl KeyQueues {
             let Some(queue) = self.get_mut(id) else {
                 continue;
             };
-            if queue.subscribers.insert(subscriber) {
+            if queue.multi_key_listeners.insert(subscriber) {
                 is_new |= !queue.subscribed_on.is_empty();
             }
             is_new |= self.subscribe_queue(locks, cx, id);
@@ -67,7 +67,7 @@ impl KeyQueues {
         for key in found.request.keys.iter() {
             if let Some(id) = self.find(key)
                 && let Some(queue) = self.get_mut(id)
-                && queue.subscribers.remove(&(found.requested, lock))
+                && queue.multi_key_listeners.remove(&(found.requested, lock))
             {
                 self.tidy(locks, cx, id);
             }
@@ -100,7 +100,7 @@ impl KeyQueues {
         cx.send(Command::new((id, 0), to, keys, Instruction::Subscribe));
         for lock in self.listeners(id) {
             self.update_subscribed_on(locks, lock);
-            locks.acquiring(lock, |lock| lock.on_subscribed(cx, to));
+            locks.with_acquisition(lock, |lock| lock.on_subscribed(cx, to));
         }
         true
     }
@@ -110,13 +110,13 @@ impl KeyQueues {
         let Some(queue) = self.get(id) else {
             return Vec::new();
         };
-        let subscribers = queue.subscribers.iter().map(|(_, lock)| *lock);
+        let subscribers = queue.multi_key_listeners.iter().map(|(_, lock)| *lock);
         queue.front.into_iter().chain(subscribers).collect()
     }
 
     /// Notes in a lock which nodes report every release of its keys.
     fn update_subscribed_on(&self, locks: &mut Table, lock: Id) {
-        locks.acquiring(lock, |lock| {
+        locks.with_acquisition(lock, |lock| {
             let queues = lock.request.keys.iter().filter_map(|key| self.find(key));
             let subscribed_on = queues.filter_map(|queue| Some(self.get(queue)?.subscribed_on));
             lock.subscribed_on = subscribed_on
@@ -128,7 +128,7 @@ impl KeyQueues {
     /// Subscribes again on a new connection, but only to keys for which a lock waits. A huge message ends a connection. If a
     /// client that only holds the key subscribed again, such messages could keep it from renewing its locks. A client that also
     /// waits for a key still has this risk.
-    pub(super) fn start_pushes(&mut self, locks: &mut Table, cx: &mut Context, node: NodeId) {
+    pub(super) fn resubscribe(&mut self, locks: &mut Table, cx: &mut Context, node: NodeId) {
         if cx.nodes.can_push().contains(node) {
             self.cannot_subscribe.remove(node);
             for id in self.subscribed.clone() {
@@ -140,7 +140,7 @@ impl KeyQueues {
     }
 
     /// A connection has ended, and its subscriptions with it.
-    pub(super) fn end_pushes(&mut self, locks: &mut Table, cx: &mut Context, node: NodeId) {
+    pub(super) fn end_subscriptions(&mut self, locks: &mut Table, cx: &mut Context, node: NodeId) {
         for id in self.queues.ids() {
             self.end_subscription(locks, cx, id, node);
         }
@@ -164,7 +164,7 @@ impl KeyQueues {
         if queue.is_some_and(|queue| queue.subscribed_on.remove(node)) {
             for lock in self.listeners(id) {
                 self.update_subscribed_on(locks, lock);
-                locks.acquiring(lock, |lock| lock.on_unsubscribed(cx, node));
+                locks.with_acquisition(lock, |lock| lock.on_unsubscribed(cx, node));
             }
         }
     }

@@ -161,7 +161,7 @@ impl Table {
     }
 
     /// Lets a lock act if it is not granted yet.
-    pub(super) fn acquiring<T>(
+    pub(super) fn with_acquisition<T>(
         &mut self,
         id: Id,
         act: impl FnOnce(&mut Acquisition) -> T,

@@ -20,22 +20,22 @@ impl Locks {
         let queue = self.queues.find_or_add(&mut self.table, &name);
         let has_front = self.queues.get(queue).is_some_and(|it| it.front.is_some());
         if has_front && !waits {
-            self.acquiring(id, Acquisition::start_round);
+            self.with_acquisition(id, Acquisition::start_round);
             return;
         }
         let position = self.queues.push(queue, id);
         self.table.set_queue(id, Some(queue));
         self.table
-            .acquiring(id, |lock| lock.state = State::Queued(position));
+            .with_acquisition(id, |lock| lock.state = State::Queued(position));
         if !has_front {
-            self.call_next(queue, None);
+            self.start_next_lock(queue, None);
         }
     }
 
     /// Moves the next lock to the free front of a queue, and lets it ask the nodes. If `at` is set, the lock's timer starts the
     /// round at that time; this avoids recursion when many locks fail. During a head start, the lock waits until the head start
     /// ends, if its deadline allows that.
-    pub(super) fn call_next(&mut self, queue_id: Id, at: Option<Instant>) {
+    pub(super) fn start_next_lock(&mut self, queue_id: Id, at: Option<Instant>) {
         let Some(queue) = self.queues.get_mut(queue_id) else {
             return;
         };
@@ -46,10 +46,11 @@ impl Locks {
         let lock = self.table.get(next).acquisition;
         let pauses = lock.is_some_and(|lock| lock.can_give_head_start(now, until));
         if let Some(at) = pauses.then_some(until).or(at) {
-            self.table.acquiring(next, |lock| lock.pause_until(at));
+            self.table
+                .with_acquisition(next, |lock| lock.pause_until(at));
         } else {
             queue.handovers = 0;
-            self.acquiring(next, Acquisition::start_round);
+            self.with_acquisition(next, Acquisition::start_round);
         }
     }
 
@@ -71,9 +72,9 @@ impl Locks {
             // it gets no round, and fails at its deadline for the same reason
             queue.remove(position);
             self.table
-                .acquiring(next, |lock| *lock.history_mut() = history.clone());
+                .with_acquisition(next, |lock| *lock.history_mut() = history.clone());
         }
-        self.call_next(queue_id, Some(self.cx.now));
+        self.start_next_lock(queue_id, Some(self.cx.now));
     }
 
     /// A lock was released. Hands it over to the next lock in the queue: the nodes release and acquire it in one step. That needs
@@ -98,16 +99,16 @@ impl Locks {
             if is_last || waiter.is_none_or(|it| it.can_give_head_start(now, until)) {
                 queue.end_turn(until);
                 self.cx.start_release(release);
-                return self.call_next(queue_id, Some(until));
+                return self.start_next_lock(queue_id, Some(until));
             }
         }
         let Some(next) = next else {
             self.cx.start_release(release);
-            return self.call_next(queue_id, None);
+            return self.start_next_lock(queue_id, None);
         };
         queue.handovers += u32::from(!is_fair);
         queue.advance(&mut self.table);
-        self.acquiring(next, |lock, cx| lock.receive_handover(cx, release));
+        self.with_acquisition(next, |lock, cx| lock.receive_handover(cx, release));
     }
 
     /// Reports the failure of a lock that waits inside the client. Without a `reason`, reports what holds up the lock, or the front
@@ -127,7 +128,7 @@ impl Locks {
         // If the front has not lost a round yet, prefer the reason that this lock has inherited from the former front.
         let asker = front
             .acquisition
-            .filter(|it| it.has_lost_round() || !lock.has_lost_round());
+            .filter(|it| it.has_last_round() || !lock.has_last_round());
         let (mut known, mut problems) =
             holder.unwrap_or_else(|| asker.unwrap_or(lock).why_blocked(cx));
         let is_of_adoption = problems.iter().any(|it| it.1 == Problem::NothingToAdopt);

@@ -9,7 +9,7 @@ use quorlock_core::{
 };
 
 use crate::support::told::{
-    LEFT, asks_by, connect, free, look_around, waiting, waiting_in, world, world_of,
+    LEFT, asks_by, await_next_poll, connect, free, waiting, waiting_in, world, world_of,
 };
 use crate::support::{
     Command, Said, TTL, VALIDITY, World, acquired, at, config, failed, failure, held, millis, node,
@@ -884,7 +884,7 @@ fn a_waiter_asks_again_while_the_last_known_lease_runs() {
     assert!(asks_by(&mut world, TTL * 8 / 10 * 3 / 4));
     // no more requests if nobody renews the lease
     let mut world = waiting(3);
-    look_around(&mut world);
+    await_next_poll(&mut world);
     assert!(!asks_by(&mut world, LEFT));
 }
 
@@ -1267,7 +1267,7 @@ fn a_release_that_is_heard_of_while_the_node_is_asked_counts() {
 #[test]
 fn an_ended_lease_does_not_delay_a_waiter() {
     let mut world = waiting(3);
-    look_around(&mut world);
+    await_next_poll(&mut world);
     assert!(asks_by(&mut world, LEFT + 8));
     let command = world.last.clone().unwrap();
     world.answer_all(&command, &Said::Done);

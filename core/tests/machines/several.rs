@@ -10,7 +10,7 @@ use quorlock_core::{
     LockId, RequestError, Ttl, TtlError, Wait,
 };
 
-use crate::support::told::{LEFT, connect, look_around, world_of};
+use crate::support::told::{LEFT, await_next_poll, connect, world_of};
 use crate::support::{
     CLIENT_ID, Command, Said, TTL, World, acquired, at, config, failed, failure, held, millis,
     node, nodes, released,
@@ -282,7 +282,7 @@ fn waiting(count: usize) -> (World, LockId) {
 #[test]
 fn a_refused_waiter_subscribes_to_each_key_and_tries_again() {
     let (mut world, _) = waiting(3);
-    look_around(&mut world);
+    await_next_poll(&mut world);
     assert!(!asks_by(&mut world, LEFT), "nothing but the timer");
     let behind = LEFT + 8;
     assert!(asks_by(&mut world, behind), "2 ms and up to 5 ms behind it");
@@ -704,7 +704,7 @@ fn a_new_connection_subscribes_anew_and_tries_once_more() {
     assert!(asks_by(&mut world, 1));
     let again = world.last.clone().unwrap();
     refuse(&mut world, &again);
-    look_around(&mut world);
+    await_next_poll(&mut world);
     assert!(!asks_by(&mut world, LEFT));
 }
 

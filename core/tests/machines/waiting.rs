@@ -9,8 +9,8 @@ use quorlock_core::event::{AcquireFailure, LeaseLostCause};
 use quorlock_core::{AcquireRequest, Event, LockId, NodeId, Problem, Ttl, Wait};
 
 use crate::support::told::{
-    CHANNEL, LEFT, asks_by, connect, free, look_around, pass, refuse, waiting, waiting_in, world,
-    world_of,
+    CHANNEL, LEFT, asks_by, await_next_poll, connect, free, pass, refuse, waiting, waiting_in,
+    world, world_of,
 };
 use crate::support::{
     Command, Said, TTL, VALIDITY, World, acquired, at, both, config, failed, failure, held, millis,
@@ -20,7 +20,7 @@ use crate::support::{
 #[test]
 fn a_refused_waiter_subscribes_tries_again_and_waits_for_the_lease() {
     let mut world = waiting(3);
-    look_around(&mut world);
+    await_next_poll(&mut world);
     assert!(!asks_by(&mut world, LEFT), "nothing but the timer");
     assert!(
         asks_by(&mut world, LEFT + 8),
@@ -33,7 +33,7 @@ fn the_lease_ends_the_wait_two_milliseconds_after_its_end() {
     let mut config = config(1);
     config.timing.retry.first = Duration::ZERO;
     let mut world = waiting_in(world_of(&config));
-    look_around(&mut world);
+    await_next_poll(&mut world);
     assert!(!asks_by(&mut world, LEFT + 1));
     assert!(asks_by(&mut world, LEFT + 2));
 }
@@ -296,7 +296,7 @@ fn a_message_from_before_the_refusal_is_ignored() {
     // the release of an earlier holder; after it the node has granted the lock to another client
     free(&mut world, 0);
     world.answer(0, &command, held(LEFT));
-    look_around(&mut world);
+    await_next_poll(&mut world);
     assert!(!asks_by(&mut world, LEFT));
 }
 
@@ -625,7 +625,7 @@ fn unexpected_messages_are_ignored() {
     ] {
         world.set.handle_message(now, node(0), channel, b"free");
     }
-    look_around(&mut world);
+    await_next_poll(&mut world);
     assert!(!asks_by(&mut world, LEFT));
     world.set.handle_message(now, node(7), CHANNEL, b"free");
 }
@@ -639,7 +639,7 @@ fn a_new_connection_subscribes_anew_and_tries_once_more() {
     world.set.handle_timeout(world.now);
     let command = world.command(Operation::Acquire);
     refuse(&mut world, &command);
-    look_around(&mut world);
+    await_next_poll(&mut world);
     assert!(!asks_by(&mut world, LEFT));
 }
 
@@ -684,7 +684,7 @@ fn a_waiter_asks_soon_after_its_subscription_broke() {
     assert!(asks_by(&mut world, 6));
     let command = world.last.clone().unwrap();
     refuse(&mut world, &command);
-    look_around(&mut world);
+    await_next_poll(&mut world);
     assert!(!asks_by(&mut world, LEFT), "two of three tell enough");
 }
 

@@ -58,7 +58,7 @@ pub(crate) fn waiting_in(mut world: World) -> World {
 }
 
 /// The waiter asks once before [`LEFT`] is over, because that may be a short lease that its owner renews. It is not renewed.
-pub(crate) fn look_around(world: &mut World) {
+pub(crate) fn await_next_poll(world: &mut World) {
     assert!(!asks_by(world, LEFT * 3 / 8 - 1));
     assert!(asks_by(world, LEFT * 3 / 4));
     let command = world.last.clone().unwrap();
