@@ -27,7 +27,7 @@ pub struct ClientId([u8; 16]);
 impl ClientId {
     /// An id of these bytes. They must be random and used for this client only: take them from `getrandom`, or from another
     /// source that is different on each machine and after each start. Do not use a constant, a number or a process id.
-    /// [`Config::votes_needed`](crate::Config) refuses ids that are easy to recognise as such.
+    /// [`Config::votes_needed`](crate::Config) refuses an id that is clearly not random.
     #[must_use]
     pub const fn from_random(bytes: [u8; 16]) -> Self {
         Self(bytes)

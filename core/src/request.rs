@@ -151,7 +151,7 @@ pub(crate) fn check_ttl(config: &Config, ttl: Ttl) -> Result<(), TtlError> {
 /// How long an acquisition tries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Wait {
-    /// Until it succeeds or is cancelled.
+    /// Without a deadline. It still fails if nodes refuse it permanently, if an adoption can't succeed, or if the client closes.
     Forever,
     /// Does not wait for another owner: if the lock is not free, the acquisition fails.
     Try,
@@ -244,7 +244,7 @@ pub enum RequestError {
     Ttl(#[from] TtlError),
 }
 
-/// The client does not know this lock. It was released, cancelled or never acquired.
+/// The lock was released, cancelled or detached, or was never granted. `extend` and `detach` also return this for a lost lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no such lock: it was released, cancelled or never acquired")]
 pub struct UnknownLock;

@@ -157,8 +157,8 @@ impl Sentinel {
         self.reports_changes
     }
 
-    /// The error with which the sentinel has answered the first question, until it names a primary. If the connection ends
-    /// before that, this is probably the reason: for example, the sentinel has too many clients.
+    /// The error that the sentinel has sent as its reply to `SENTINEL MASTER`; `None` once it has named a primary. If the connection
+    /// ends before that, this error is probably the reason: for example, the sentinel has too many clients.
     #[must_use]
     pub const fn refusal(&self) -> Option<&ServerError> {
         self.refusal.as_ref()

@@ -17,9 +17,9 @@ use core::time::Duration;
 ///   locks are lost at once, with
 ///   [`LeaseLostCause::ClockWentBack`](crate::event::LeaseLostCause). The client gets no locks until the clock has passed its
 ///   highest value again. If several threads use the client, read the clock after you have locked the mutex.
-/// * It does not step forward unless that time has really passed. So a wall clock does not fit. A step ends leases and waits
-///   early. It also ends a quarantine if the server's clock steps too, and two clients may then hold a lock. Otherwise the
-///   client notices the step ([`QuarantineCause::ClockFellBehind`](crate::QuarantineCause)).
+/// * It does not step forward unless that time has really passed. So a wall clock does not fit. After a step, leases and
+///   timeouts end early. If the server's clock steps too, a quarantine also ends early, and two clients may hold a lock. If only your
+///   clock steps, the client notices that ([`QuarantineCause::ClockFellBehind`](crate::QuarantineCause)).
 /// * It counts nanoseconds. [`since_origin`](Self::since_origin) takes a `Duration`, so that you can't confuse units. If the
 ///   clock is too slow, the clocks of the servers seem to jump forward
 ///   ([`QuarantineCause::ClockJumped`](crate::QuarantineCause)), but the client only notices that when servers answer.

@@ -1,10 +1,10 @@
 //! The nodes of a cluster: how they are found, asked for the map of slots, and dropped.
 //!
-//! The client asks for the map when a node connects, stalls or disconnects, when a slot has moved, after `CLUSTERDOWN` or
-//! `NOPERM`, if too few replicas answer, and if an idle primary has left the cluster. It asks again, with growing pauses,
-//! until it is connected to the primary of each slot. The pause is never shorter than the first one of
-//! [`Timing::refresh`](crate::Timing). It asks one node at a time, and a different one each time, because one node may know less
-//! than another. While no primary is in trouble, it asks only primaries.
+//! The client asks for the map when a node connects, stalls, disconnects, evicts keys, has too few replicas, or answers `MOVED`,
+//! `CLUSTERDOWN` or `NOPERM`. It also asks if an idle primary has left the cluster. It asks again, with growing pauses, until it is
+//! connected to the primary of each slot. No pause is shorter than the first one of [`Timing::refresh`](crate::Timing). The client
+//! asks one node at a time, and a different one each time, because one node may know less than another. If it knows the primary of
+//! each slot, and no primary is in trouble, it asks only primaries.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -34,8 +34,8 @@ impl CoreClient {
         seeds.into_iter().filter_map(|it| self.find(it)).collect()
     }
 
-    /// Goes back to the seeds if the client has long reached at most half of the slots, whichever map it has used. These maps may
-    /// come from nodes that are cut off from their cluster. Returns the seeds that must stay although they have no slots.
+    /// Connects to the seeds again if at least half of the slots have been out of reach for `connect_timeout`. The client's maps may
+    /// come from nodes that are cut off from their cluster. Returns the seeds, which the client must keep even without slots.
     ///
     /// The client stays with its map while it holds a lock, because the map of a seed that is cut off would cost that lock.
     /// `CLUSTERDOWN` is no reason to go back either: the address of a seed may lead to another cluster by now.
@@ -69,7 +69,8 @@ impl CoreClient {
         if let Some(dropped) = dropped {
             link.session.identities.clone_from(&dropped.connections);
         }
-        // this node may replace a primary that has failed or frozen while the password changes
+        // The new node may replace a primary that has failed or frozen during a change of the password. So it inherits
+        // `last_accepted`, and the client makes no long pause if the node refuses it at first.
         let accepted = |it: &Link| {
             let is_stalled = it.phase == LinkPhase::Stalled;
             is_stalled.then_some(cx.now).or(it.last_accepted)
@@ -114,16 +115,16 @@ impl CoreClient {
         }
     }
 
-    /// If the client locks no keys of a primary, no redirect shows that it has left the cluster. So this asks it for its map, only
-    /// to check that. The client does not use that map, because the node may be cut off from the others.
+    /// Asks a primary for its map, to check that it still belongs to the cluster. No redirect shows that while the client locks none
+    /// of its keys. The client does not use the map, because the primary may be cut off from the other nodes.
     pub(super) fn ask_for_membership(&mut self, node: NodeId) {
         if self.cluster.primaries.contains(node) {
             self.send_cluster_slots(node, NodeRequest::Membership);
         }
     }
 
-    /// A node knows no slots. If it is not one of our primaries, ends its connection now and then. It may be a seed whose name
-    /// also stands for other servers.
+    /// A node has sent an empty map. Ends its connection if that is old and idle, unless the node is one of our primaries. The node
+    /// may be a seed whose name has several addresses, so the next connection may reach another server.
     pub(super) fn leave_empty_seed(&mut self, node: NodeId) {
         let is_old = |it: &Link| it.is_old_and_idle(self.locks.cx.now);
         let is_old = self.links.get(node.index()).is_some_and(is_old);

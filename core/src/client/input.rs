@@ -91,7 +91,7 @@ impl CoreClient {
             self.cluster.in_trouble.insert(node);
         }
         if found.map_may_be_old || found.may_have_moved {
-            // ask only after the longest pause, because each new map makes all waiters try again
+            // ask only after the longest pause, because each new map wakes the waiters whose nodes have failed
             self.want_slots(now + self.config.timing.refresh.longest);
         }
         if let Some((sent, reply)) = found.slots {
@@ -158,7 +158,7 @@ struct Found {
     slots: Option<(Instant, Option<SlotsReply>)>,
     /// The reply to [`NodeRequest::Membership`].
     own_map: Option<SlotsReply>,
-    /// The problem of a node that has evicted keys, if a new connection may find it usable.
+    /// The problem of a node that was excluded for its eviction policy. Set if the client must connect again to check the node.
     may_be_solved: Option<Problem>,
     /// The node is of no use for a while.
     unavailable: Option<ServerError>,
@@ -235,9 +235,9 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads the reply to `INFO memory`. A server that has begun to evict keys gets no vote on new locks. Its connection stays
-    /// while the client holds or releases a lock. After that the client connects again, because the name of the node may lead to
-    /// another server by now.
+    /// Reads the reply to `INFO memory`. A server that has begun to evict keys gets no vote on new locks. The client connects
+    /// again when the server stops evicting. It also does so if it holds no lock and has no release for the node, because the name of
+    /// the node may lead to another server by now.
     fn read_policy(&mut self, value: Value<'_>) {
         let Some(info) = value.as_bytes().filter(|_| !self.locks.is_closed()) else {
             return;

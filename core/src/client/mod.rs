@@ -225,7 +225,7 @@ impl CoreClient {
         self.locks.cx.nodes.last_error(node)
     }
 
-    /// Whether a lock waits because another lock of this client wants or holds its key, or exactly the same keys.
+    /// Whether a lock waits behind another lock of this client that wants or holds exactly the same keys.
     #[must_use]
     pub fn is_queued(&self, lock: LockId) -> bool {
         self.locks.table.is_queued(lock.0)
@@ -254,8 +254,8 @@ impl CoreClient {
     }
 
     /// Says what an attempt to connect is waiting for, such as "the name server did not answer in time". If the attempt reaches
-    /// [`Timing::connect_timeout`](crate::Timing::connect_timeout), events repeat the last `reason`. Without this call, they only
-    /// say that it took too long to connect.
+    /// [`Timing::connect_timeout`](crate::Timing::connect_timeout) before `handle_connected`, events repeat the last `reason`.
+    /// Without this call, they only say that it took too long to connect.
     pub fn set_timeout_reason(&mut self, conn: Conn, reason: &str) {
         if let Some(link) = self.link(conn) {
             link.timeout_reason = Some(reason.into());
@@ -778,8 +778,8 @@ impl CoreClient {
             && self.locks.cx.nodes.keeps_other_out(link.session.name())
             && !self.locks.table.holds_lock()
         {
-            // An old DNS record may have led this node to the server of the other one. A holder does not connect again: if the
-            // name now leads elsewhere, the server with our key is unusable for `max_ttl`.
+            // Another node leads to the same server, and this node may be the one with an old DNS record. The client waits until it
+            // holds no lock: if this name now leads elsewhere, the server with our key can't vote for `max_ttl`.
             let why = "another node leads to the same server, so the client connects again";
             self.cut(node, Problem::Disconnected(why.into()));
             self.locks.handle_node(now, node, NodeState::Connecting);
@@ -845,7 +845,7 @@ impl CoreClient {
         {
             *reason = alloc::format!("{name}: {reason}").into();
         }
-        // leases may depend on a server that has just worked, and its operator may undo the change at once
+        // No long pause if the server has just worked: leases may depend on it, and its operator may fix the refusal at once.
         let is_new_refusal = matches!(problem, Problem::Server(_)) && link.has_just_worked(now);
         let pauses_long = problem.is_permanent() && !is_new_refusal;
         link.fail(now, pauses_long, &mut self.random);

@@ -37,7 +37,7 @@ impl Endpoint {
         matches!(host, "" | "?")
     }
 
-    /// The endpoint that a server has named, if it can be one. Its host goes into logs and terminals.
+    /// The endpoint that a server has named; `None` if it is not valid. Logs show the host, so it must have no control characters.
     pub(crate) fn checked(host: &str, port: u16) -> Option<Self> {
         let is_host = (1..=255).contains(&host.len()) && !host.contains(char::is_control);
         (is_host && port != 0).then(|| Self::new(host, port))

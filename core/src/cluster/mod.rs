@@ -29,9 +29,10 @@ pub(crate) struct Cluster {
     pub(crate) primaries: NodeSet,
     /// The ids of all nodes in the map that the client uses.
     pub(crate) ids: BTreeSet<Vec<u8>>,
-    /// Nodes that have answered `CLUSTERDOWN`, a redirect that leads nowhere, or no usable map since their last usable one.
+    /// Nodes that have sent `CLUSTERDOWN`, a redirect that leads nowhere, or an unusable map. A usable map from the node clears it.
     pub(crate) in_trouble: NodeSet,
-    /// Nodes whose last map was not usable. `CLUSTERDOWN` does not count here: after an outage, the client asks only one node.
+    /// Nodes whose last map was not usable. `CLUSTERDOWN` adds no node here. Only its own usable map clears a node, and after an
+    /// outage the client may ask only one node for the map.
     pub(crate) without_map: NodeSet,
     /// How many maps the client has ignored since it last [believed](Self::believes) one.
     pub(crate) ignored_maps: usize,

@@ -49,8 +49,8 @@ pub fn hash_tag(key: &[u8]) -> Option<&[u8]> {
     rest.get(..length).filter(|tag| !tag.is_empty())
 }
 
-/// A colon and three letters or digits. At the end of a name that has these parts, they move the name into `slot`. The name must
-/// not have a hash tag.
+/// Returns a suffix that puts a name into `slot`: a colon and three letters or digits. `name` has the parts of the name before
+/// that suffix. The name must not have a hash tag.
 pub(crate) fn ending_for_slot(slot: HashSlot, name: &[&[u8]]) -> [u8; 4] {
     let crc = name.iter().fold(0, |crc, part| crc16(crc, part));
     let [a, b, c] = letters(crc16(crc, b":"), slot.0).unwrap_or_default();

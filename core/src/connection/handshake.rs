@@ -104,7 +104,7 @@ pub(crate) struct Handshake {
     /// The id of this connection on its server.
     client_id: Option<i64>,
     pub(crate) info: ServerInfo,
-    /// Whether the reply to `HELLO` has called the server a replica.
+    /// Whether the reply to `HELLO` has called the server a replica. False if that reply has the mode `cluster`.
     is_replica: bool,
     /// What the handshake has to check.
     needs: Needs,

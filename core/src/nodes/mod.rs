@@ -40,7 +40,7 @@ const CALM: Duration = Duration::from_secs(10);
 /// The state of a node's connection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum NodeState {
-    /// The node is being connected for the first time, or with new credentials. Rounds wait for it.
+    /// The client is connecting and expects to succeed, for example at its start or with new credentials. Rounds wait for the node.
     Connecting,
     /// The node can't be reached. Rounds count it as failed at once.
     Down(Problem),
@@ -82,7 +82,7 @@ pub(crate) struct Nodes {
     /// Nodes that are being connected, or asked whether they are armed.
     pub(crate) connecting: NodeSet,
     /// Nodes that were silent when the others had long answered. A split vote does not wait for these nodes. A node leaves the
-    /// set when it answers a pending round or sends a message.
+    /// set when it answers a pending round, answers soon after the grant, or sends a message. An adoption clears the set.
     pub(crate) stragglers: NodeSet,
     /// Nodes that had not voted when a round was decided at `missed_round_at`, and have not voted since.
     pub(crate) missed_round: NodeSet,
@@ -106,7 +106,7 @@ pub(crate) struct NodeEntry {
     failed_vote: Option<(Warning, Instant)>,
     /// Since when a waiter has expected the next message of this node.
     message_due: Instant,
-    /// The node has refused a release or the mark of a job. Until this time, it may keep our key or lack the mark.
+    /// The client has given up sending a release or a mark to this node. Until this time, the node may keep our key or lack the mark.
     unconfirmed_until: Instant,
     /// When the last working connection ended; `None` if there was none.
     ended: Option<Instant>,
@@ -171,14 +171,14 @@ impl Nodes {
     /// `known` is its entry from [`remove`](Self::remove).
     pub(crate) fn add(&mut self, now: Instant, known: Option<&NodeEntry>) -> Option<NodeId> {
         let free = NodeSet::first(MAX_NODES).difference(self.members);
-        // a former node that is unconfirmed keeps its id if there is another one, so that `close` can name it
+        // reuse the id of an unconfirmed former node only if no other id is free, because `close` must still name that node
         let unused = free.difference(self.unconfirmed(now));
         let node = unused.iter().chain(free).next()?;
         let new = known.map_or_else(NodeEntry::new, |known| NodeEntry {
             problem: Some(Problem::Connecting),
             // the entry of its former id still has this time, and `close` must not name the node twice
             unconfirmed_until: Instant::ORIGIN,
-            // The node may have been a replica. If its clock is ahead, the leases from its primary end early, so it must wait again.
+            // Check its clock again. The node may have been a replica, and a clock that is ahead ends the leases that it has copied.
             is_skewed: false,
             ..known.clone()
         });

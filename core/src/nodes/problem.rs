@@ -13,14 +13,14 @@ use crate::wire::server_error::{ErrorKind, ServerError};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Problem {
-    /// The server was the node with this name a short time ago, and its votes under that name may still count. It does not vote until
-    /// the longest lease has passed.
+    /// A short time ago, another node led to the same server. The server's votes for that node may still count, so this node does
+    /// not vote until the longest lease has passed. Contains the name of the other node.
     AddressChanged(Box<str>),
     /// This user may not raise the counters of fencing tokens. Contains the server's message.
     CannotCount(Box<str>),
     /// This user can't wait for replicas, as [`Replication`](crate::Replication) requires. Contains the server's message.
     CannotWait(Box<str>),
-    /// The node is not connected yet.
+    /// The node is not connected yet. With the strict restart check, this lasts until the node has said whether it is armed.
     Connecting,
     /// The node's counter of fencing tokens is so far ahead that the other nodes refuse a token above it. Its clock may have been
     /// ahead once.

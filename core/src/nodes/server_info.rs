@@ -68,7 +68,7 @@ pub struct ServerInfo {
     /// Whether the server's clock was set back to before its start. Then the [`uptime`](Self::uptime) is less than a second.
     pub clock_was_set_back: bool,
     /// Whether the server reports that no earlier incarnation of it can have granted a lock, as `quorlock-embedded` does. Then it
-    /// needs no quarantine.
+    /// passes [`RestartCheck::Uptime`](crate::RestartCheck::Uptime) at once.
     pub first_incarnation: bool,
     /// Whether the server belongs to a cluster, so that all keys of a command must be in one hash slot.
     pub in_cluster: bool,

@@ -24,9 +24,8 @@ use crate::wire::reply::{ArmReply, CommandError};
 const ARM_AGAIN: Duration = Duration::from_millis(500);
 
 impl Nodes {
-    /// Decides whether the node of a new connection may vote. The clock of this node may show that clocks are wrong, or right
-    /// after all; returns the nodes whose state has changed for that reason. Also returns whether the node may have lost our
-    /// keys.
+    /// Decides whether the node of a new connection may vote, and compares the clocks of all nodes again. Returns the nodes whose
+    /// state that comparison has changed, and whether this node may have lost our keys.
     pub(crate) fn admit(
         &mut self,
         now: Instant,
@@ -57,9 +56,9 @@ impl Nodes {
             None => self.check_restart(now, node, &info, commands),
         }
         let changed = self.compare_clocks(now, commands);
-        // Our keys may be gone if the server has changed. A single node may also have been a replica while we were disconnected.
-        // But a client of a cluster renews in neither case: a new primary is another node there, and a restarted node may have
-        // old copies of keys that have moved.
+        // Our keys may be gone if the server has changed, or if our only node was a replica while we were disconnected. Then the
+        // caller renews all locks early. A client of a cluster does not: there a new primary is another node, and a restarted node
+        // may have old copies of keys that have moved.
         let is_new =
             (replaced.is_some() || self.members.len() == 1) && self.config.cluster.is_none();
         (changed, is_new || has_jumped)

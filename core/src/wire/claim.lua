@@ -33,9 +33,9 @@ local function survey(locks, owner)
   return longest, own
 end
 
--- A cluster has a set for each hash slot, so all sets together could have a billion counters. This removes those that are 10 s old.
--- The floor is at least as high as each of them, so tokens still rise. The new counter always stays: if the set became empty, a node
--- whose slot moves would refuse the floor.
+-- A cluster has a set for each hash slot, and could have a billion counters. So if such a set has more than 16 members, this removes
+-- the counters that are 10 s old. The floor is at least as high as each of them, so tokens still rise. The new counter always stays.
+-- Otherwise the set could vanish, and while a slot moves, the node refuses to write 'floor' to a missing key.
 local function prune(counters, token)
   if counters ~= 'quorlock:tokens' and (tonumber(redis.pcall('ZCARD', counters)) or 0) > 16 then
     local floor = string.format('%.0f', math.min(us, token) - 10000000)

@@ -133,8 +133,8 @@ pub struct Claim {
     pub ttl: Ttl,
     /// The fencing token to grant.
     pub token: Option<FencingToken>,
-    /// The node must accept the token even if it is far ahead of the node's clock and counter. The client sets this if every quorum
-    /// has a counter that is far ahead.
+    /// The node must accept the token even if it is far ahead of the node's clock and counter. The client sets this if two or more
+    /// nodes have counters that are far ahead, and every quorum needs one of these nodes.
     pub allows_any_lead: bool,
     /// After this time, the client does not need the lock any more. A script can then refuse to run; see
     /// [`ServerInfo::can_kill`](crate::commands::ServerInfo::can_kill).

@@ -1,7 +1,7 @@
 -- Hands locks over to another owner, all of them or none: a release and an acquire in one step.
 -- KEYS: locks [, armed key] [, counters]
--- ARGV: see claim.lua; then the former owner, '1' for an adoption, '2' for the mark of a job or '0', the channel of the waiters
---   for each lock [, any text: the channels are those of the hash slot]
+-- ARGV: see claim.lua; then the former owner, the kind ('0': ordinary, '1': adoption, '2': mark of a job), the channel of the
+--   waiters for each lock [, any text: the channels are those of the hash slot]
 -- {code, value, us, released}: the first three as in acquire.lua. released is 1 if the former owner had all locks, -1 if another
 --   owner has one, and otherwise 0.
 -- If the new owner is refused without an error, the locks are released all the same, and the waiters are told.
@@ -19,7 +19,8 @@ if is_mark and ARGV[3] ~= '0' then
   lease = math.min(tonumber(lease), math.max(2000, math.ceil((ARGV[3] - us) / 1000)))
 end
 local refusal = not is_mark and refuse_command(KEYS[locks + 1])
--- This is for a repeated mark. The return of a key after a failed adoption counts as an adoption, so its repeat is refused.
+-- The client may send a mark twice, and the node then grants it again. A command that gives a key back after a failed adoption is
+-- an adoption itself, so the node refuses it the second time.
 local may_be_repeated = locks == 1 and not has_token and not adopts
 if not refusal and longest and may_be_repeated and redis.call('GET', KEYS[1]) == ARGV[1] then
   -- A repeated command writes again, because WAIT only counts the replicas of this connection's writes. A full server refuses SET.

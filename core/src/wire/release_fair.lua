@@ -2,7 +2,7 @@
 -- KEYS: lock, queue. ARGV: owner, name of the waiter that leaves ('': none), name of a waiter that joins ('': none),
 --   ms for which its place lasts, channel of the waiters [, any text: the channel is one of the hash slot].
 -- 1: released. 0: the key was gone. -1: another owner has it, and it stays.
--- If the lock is free then, the message names the first waiter in the queue.
+-- The script sends a message if it deletes the key, or removes the first waiter of a free lock. The message names the next waiter.
 -- There is no message if that is the waiter that joins, because its acquire follows this command.
 local time = redis.call('TIME')
 local us = time[1] * 1000000 + time[2]

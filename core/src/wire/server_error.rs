@@ -195,7 +195,7 @@ impl fmt::Display for ServerError {
     }
 }
 
-/// An error from inside a script, as newer servers send it. Without a known code word, the line stays as it is.
+/// Removes the words that Redis 6 puts before an error from inside a script. Changes nothing unless a known code word follows them.
 fn unwrapped(line: &[u8]) -> &[u8] {
     let wrapped = line.strip_prefix(IN_SCRIPT).unwrap_or_default();
     let mut rests = (0..MESSAGE_MAX).filter_map(|at| match wrapped.get(at..) {
