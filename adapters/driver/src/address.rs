@@ -133,8 +133,8 @@ pub(crate) async fn connect(
 #[derive(Default)]
 pub(crate) struct Rotation {
     start: Option<Arc<AtomicUsize>>,
-    /// Until the first failure, the client keeps the order of the name server. This is the position of the first
-    /// address in the sorted list.
+    /// Before the first failure, the client begins with the address that the name server lists first. This is the index of that
+    /// address among the sorted addresses. After a failure, it is 0.
     skipped: usize,
     pub(crate) has_failed: bool,
 }
@@ -157,7 +157,8 @@ const LONGEST_LOOKUP: Duration = Duration::from_mins(1);
 #[derive(Clone, Default)]
 pub(crate) struct Lookups {
     open: Arc<Mutex<BTreeMap<(String, u16), Lookup>>>,
-    /// Names for which any server will do, and at which of its sorted addresses each begins. That is 0 until a connection fails.
+    /// The host names whose addresses [rotate](Self::rotating). Each has the index of the sorted address to try first. The index
+    /// is 0 until a connection fails, and 0 means the order of the name server.
     starts: Vec<(Address, Arc<AtomicUsize>)>,
 }
 

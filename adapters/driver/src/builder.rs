@@ -108,7 +108,7 @@ impl Builder {
         self
     }
 
-    /// Sets how much clocks may differ (default: 1 % and 2 ms).
+    /// Sets how far the clocks of clients and servers may drift apart during a lease (default: 1 % of the lease, plus 2 ms).
     #[must_use]
     pub const fn drift(mut self, drift: Drift) -> Self {
         self.config.drift = drift;
@@ -170,9 +170,9 @@ impl Builder {
         self
     }
 
-    /// Sets a function that returns the user name and password for each connection. Use it for passwords that change, and for
-    /// tokens that expire. It replaces the credentials in the URLs. An open connection logs in again after
-    /// [`Login::renew_after`].
+    /// Sets a function that returns the user name and password for each connection to a node. Use it for passwords that change,
+    /// and for tokens that expire. It replaces the credentials in the URLs, except those for sentinels. An open connection logs
+    /// in again after [`Login::renew_after`].
     ///
     /// The function runs in the client's task, so it must not block for long. Meanwhile, no lease is renewed, and
     /// [`Guard::lost`](crate::Guard::lost) may be late.

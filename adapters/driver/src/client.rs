@@ -93,7 +93,7 @@ impl Client {
     ///
     /// This asks all connected nodes that vote on the key, also those in quarantine. In the first 500 ms of a client, it waits
     /// for the connections that it needs; [`ready`](Self::ready) can wait longer. It waits as long for a new primary of a
-    /// cluster. A node that does not answer can delay this by 5 s ([`Timing::round_timeout`]).
+    /// cluster. A silent node delays this by up to 800 ms. If no quorum answers, it takes up to 5 s ([`Timing::round_timeout`]).
     ///
     /// ```no_run
     /// # async fn example(client: &quorlock_driver::Client) -> Result<(), quorlock_driver::RequestError> {
@@ -145,8 +145,8 @@ impl Client {
     /// lock afterwards. If a node has not answered, it may still have the key; [`LockStatus::nodes`] shows an error for that
     /// node.
     ///
-    /// If a key that must go is left or may be left, this looks again after 200 ms, and deletes it unless its owner has become the
-    /// holder. That also undoes a repair by the former holder.
+    /// If a node still has the key of the holder, or does not answer, this waits 200 ms and deletes that key again. That also
+    /// undoes a repair by the former holder.
     ///
     /// An owner without a quorum may be a distant client that is just getting the lock. So this deletes its keys only if the
     /// other nodes are too few to grant the lock, or if the keys last longer than `max_ttl`. First it waits until the round of
@@ -321,8 +321,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Too few nodes vote. This returns early if waiting can't help: a server that has just started does not vote for
-    /// [`max_ttl`](crate::Builder::max_ttl). You can still ask for locks: they are granted once enough nodes vote.
+    /// Too few nodes vote. This returns early if they can't vote in time. For example, a server stays in quarantine for
+    /// [`max_ttl`](crate::Builder::max_ttl) after its start. You can still ask for locks: they are granted once enough nodes vote.
     pub async fn ready(&self, within: Duration) -> Result<Vec<NodeStatus>, NotReady> {
         let end = self.now() + within;
         let mut watch = self.watch_nodes();
@@ -523,7 +523,7 @@ impl NodeWatch {
 /// The state of a lock on the nodes; see [`Client::inspect`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockStatus {
-    /// The owner that has the lock on a quorum of the nodes, if there is one.
+    /// What the answers mean together: the lock is held, free or blocked, its job is done, or too few nodes have answered.
     pub holder: Holder,
     /// What each node stores for the lock, or why that is not known.
     pub nodes: Vec<(String, Result<StoredLock, CommandError>)>,

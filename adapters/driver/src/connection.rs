@@ -37,7 +37,7 @@ const OUTPUT_FULL: usize = 64 * 1024;
 /// trips or more, and its first packet may be lost.
 const PROBES: usize = 2;
 
-/// The pause after a request for new credentials has failed. A connection always waits at least for `first`.
+/// The pause after a request for new credentials has failed. `first` is also the lower limit for [`Login::renew_after`].
 const LOGIN_PAUSE: Backoff = Backoff {
     first: Duration::from_millis(200),
     longest: Duration::from_secs(2),
@@ -297,7 +297,7 @@ impl Transport {
             outcome.is_pending()
         });
         if self.news.probed {
-            // a second answer would delay the end of the silent connection
+            // the answer to another probe would restart the time after which the core closes the silent connection
             self.probes.clear();
         }
         if let Some(renewing) = &mut self.renewing
@@ -352,7 +352,7 @@ impl Transport {
             if self.output.is_empty() || self.broken.is_some() {
                 break;
             }
-            // callers write too, and a panic could leave their lock without a guard
+            // A caller may run this while it submits a request. A panic would leave that lock in the core, with no guard to end it.
             let written = catch_unwind(AssertUnwindSafe(|| stream.poll_write(cx, &self.output)));
             match written.unwrap_or_else(|_| Err(io::Error::other("the socket panicked")).into()) {
                 Poll::Ready(Ok(0)) => self.stop_writing(io::ErrorKind::WriteZero.into()),
@@ -454,7 +454,7 @@ impl Flood {
         self.level += len as u64;
     }
 
-    /// A write lowers the level. It earns no credit for later replies.
+    /// A write lowers the level by its length, but not below 0. So past writes do not allow the node to send more later.
     const fn wrote(&mut self, len: usize) {
         self.level = self.level.saturating_sub(len as u64);
     }

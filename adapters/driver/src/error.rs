@@ -87,15 +87,15 @@ pub enum AcquireError {
         /// The request and the answers of the nodes.
         refusal: Refusal,
     },
-    /// The time to wait is over, and the client knows no other reason. The lock may be held, or the nodes may have just fallen
-    /// silent: the last request came too late to show that. Or the client has read the grant too late, for example after a pause.
+    /// The time to wait ended before the nodes showed why they did not grant the lock. Another owner may hold it, or the nodes
+    /// may have just fallen silent. Or the client has read the grant too late, for example because its process was paused.
     #[error("{refusal}: the time to wait is over")]
     Deadline {
         /// The request and the answers of the nodes.
         refusal: Refusal,
     },
-    /// The lock was granted, but its validity ended before the waiting task ran. Or, in a lock of several parts, one part was
-    /// lost before the others were granted.
+    /// The lock was granted, but its validity ended before the waiting task ran. Or a request of `quorlock-groups` needs
+    /// several locks (its parts), and lost one of them before it got the others.
     #[error(
         "lock {keys}: granted, but lost before your task got it: the task's thread was busy or paused, or another part of the lock took too long"
     )]
@@ -202,7 +202,7 @@ pub enum LostCause {
     /// The client was closed, which released the lock.
     #[error("the lock was released: its client was closed")]
     Closed,
-    /// The validity ended.
+    /// The validity has ended, or will end within [`Timing::lost_notice`](crate::Timing::lost_notice).
     #[error("the lock is lost: its validity ended")]
     Expired,
     /// Nodes have lost the key, and too few remain for a quorum. The client notices this when it renews or releases the lease.
@@ -312,7 +312,7 @@ impl Refusal {
         }
     }
 
-    /// If enough nodes answer, a quarantine is the reason, and not the network.
+    /// Explains why too few nodes can vote. If the end of a quarantine would complete a quorum, it names that as the reason.
     fn why_unreachable(&self) -> String {
         if self.has(|it| *it == Problem::Marked) {
             return "the job may be done, but too few nodes have answered in time to know that"
@@ -332,7 +332,8 @@ impl Refusal {
         format!("a quorum needs a node that is in quarantine: {advice}")
     }
 
-    /// The quarantine after which a quorum of nodes has no problem. `None` if the end of no quarantine changes that.
+    /// The quarantine whose end completes a quorum of nodes without a problem. `None` if there is such a quorum already, or if
+    /// there is none even after all quarantines.
     fn needed_quarantine(&self) -> Option<Quarantine> {
         let mut quarantines = Vec::new();
         for (_, problem) in &self.problems {
@@ -347,7 +348,7 @@ impl Refusal {
     }
 }
 
-/// When a quarantine ends for a new client too. `None` after a wrong clock, because each new client may start it again.
+/// How long the quarantine still lasts. `None` if a wrong clock has caused it: then each new client may start a new quarantine.
 fn ends_in(Quarantine { cause, left }: Quarantine) -> Option<Duration> {
     let is_clock = matches!(
         cause,

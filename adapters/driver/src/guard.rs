@@ -207,7 +207,7 @@ impl Guard {
         in_time.then_some(Lost { cause, valid_until })
     }
 
-    /// Renews the lease for `ttl` from now. Automatic renewals use the same length from now on, even if this call fails.
+    /// Renews the lease for `ttl` from now. If `ttl` is valid, automatic renewals use it from now on, even if this renewal fails.
     /// Returns the new end of validity.
     ///
     /// This never shortens a lease. To end the lock earlier, release it. If several calls overlap, only the `ttl` of the last
@@ -255,8 +255,8 @@ impl Guard {
         }
     }
 
-    /// Returns a future that is ready when the lock is lost, or shortly before [`valid_until`](Self::valid_until). If the process
-    /// is paused at that moment, for example by a CPU quota, it learns of the loss late. The future does not borrow the guard.
+    /// Returns a future that is ready when the lock is lost or released, or shortly before [`valid_until`](Self::valid_until). A
+    /// paused process learns of the loss late, for example under a CPU quota. The future does not borrow the guard.
     pub fn lost(&self) -> LostFuture {
         LostFuture {
             client: Arc::clone(&self.handle.state),
@@ -316,7 +316,7 @@ impl Guard {
         }
     }
 
-    /// The key of the lock, or its first key.
+    /// The key of the lock. If the lock has several keys, this is the first one in byte order.
     #[must_use]
     pub fn key(&self) -> &Bytes {
         self.state.keys.first()
@@ -386,7 +386,8 @@ pub struct ExtendFailure {
     pub missing: NodeNames,
     /// Nodes where another owner has the key.
     pub held_by_other: NodeNames,
-    /// Nodes that failed or did not answer.
+    /// Nodes that have no connection, have answered with an error, or have too few replicas. A connected node that has not
+    /// answered yet is in none of the three sets.
     pub failed: NodeNames,
     /// A quorum has renewed the lease, but has answered too late for a lease of this length.
     pub came_too_late: bool,

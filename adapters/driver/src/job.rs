@@ -191,8 +191,8 @@ impl Job {
     }
 
     /// Lets [`acquire_within`](Self::acquire_within) wait up to `span` if it sees that another host runs the job, even with a
-    /// `patience` of zero. The longer limit stays if the nodes fail afterwards. With [`Replication`], it applies only if the
-    /// other host still holds the lock at the end of `patience`.
+    /// `patience` of zero. It then keeps waiting even if the nodes fail. With [`Replication`], `span` applies only if the other
+    /// host still holds the lock at the end of `patience`.
     pub const fn wait_while_running(mut self, span: Duration) -> Self {
         self.while_running = span;
         self
@@ -370,7 +370,7 @@ impl Job {
         (!shortest.is_zero()).then(|| self.doubt(at, shortest))
     }
 
-    /// The doubt about marks that may last for `left` from `asked` on. The server's clock may be faster than ours.
+    /// A [`Doubt`] about a mark that expires `left` after `asked`. It assumes an earlier end, because a server's clock may run fast.
     fn doubt(&self, asked: Instant, left: Duration) -> Doubt {
         let drift = self.request.handle.state.config.drift;
         Doubt {
@@ -580,7 +580,8 @@ impl WaitingHost<'_> {
         let refusal = if self.may_have_missed_mark() {
             self.refusal()
         } else if is_late && let Some(changed) = self.changed_voters() {
-            // An old server may have been a former primary all along. It never gets the mark, so its answers prove nothing.
+            // The replaced server may have lost its role as primary before we read it. Then it never got the mark, and its answers
+            // prove nothing.
             let names = self.job.request.handle.state.names();
             Refusal {
                 problems: named(&names, changed).into(),

@@ -19,7 +19,9 @@ use crate::tls::Tls;
 /// The port if the URL has none.
 const DEFAULT_PORT: u16 = 6379;
 
-/// One lock node: its address, database and credentials.
+/// One lock node: its address, database and credentials. The URL has the form `redis://[[user]:password@]host[:port][/db]`,
+/// `redis+sentinel://[[user]:password@]host[:port]/NAME[/db][?sentinel=host]` or `unix:///path?db=&user=&pass=`. For TLS, write
+/// `rediss` in place of `redis`. A URL without a scheme is `host[:port]` or `/path`.
 ///
 /// ```
 /// use quorlock_driver::NodeUrl;

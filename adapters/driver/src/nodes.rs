@@ -9,7 +9,7 @@ use quorlock_core::{CoreClient, Instant, NodeId, NodeSet, Problem};
 /// The current state of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// The name of the node: its address and database.
+    /// The name of the node; see [`NodeUrl::name`](crate::NodeUrl::name). In a cluster, it is the address of the node.
     pub name: String,
     /// Why it does not vote for new locks. `None` if it votes.
     pub problem: Option<Problem>,

@@ -1,7 +1,7 @@
 //! What the driver needs from an async runtime: connections, timers, and a place for its task.
 //!
-//! The trait is as small as that of quinn, so an implementation is one short file. It is used behind `dyn`, so clients and
-//! guards have no type parameter.
+//! A runtime must implement only three methods, so an adapter is one short file. The driver uses the trait behind `dyn`, so
+//! clients and guards have no type parameter.
 
 use core::fmt::Debug;
 use core::future::{Future, poll_fn};

@@ -119,7 +119,7 @@ pub(crate) struct Shared {
     /// The keys for which the log has said that a request waits for a guard of its own client. It does not repeat that before this
     /// time.
     warned: (FxHashSet<Keys>, Instant),
-    /// All locks that have not ended.
+    /// All locks from their request until they fail, are cancelled, or have the result of their release. Lost locks stay here.
     locks: FxHashMap<LockId, Arc<LockState>>,
     /// All calls of [`inspect`](ClientState::inspect) without a result, by their numbers.
     inspections: FxHashMap<u64, Arc<Watched<InspectResult>>>,
@@ -133,8 +133,8 @@ pub(crate) struct Shared {
     /// The task's last results were for few callers. So the next caller writes its request to the nodes itself, and clears this
     /// flag.
     pub(crate) is_quiet: bool,
-    /// Until when the drop of the last handle waits for the marks of jobs. A key without a release expires, but a missing mark
-    /// stays missing.
+    /// Until when the drop of the last handle waits for the nodes to confirm the marks of jobs. If a node misses a release, the key
+    /// just expires. If nodes miss a mark, another host may run the job again.
     pub(crate) marks_due: Option<Monotonic>,
     /// The client's task has ended.
     pub(crate) ended: bool,

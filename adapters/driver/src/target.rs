@@ -337,8 +337,8 @@ impl NewestPrimary {
 }
 
 impl Sentinels {
-    /// Asks the sentinels for the address of the primary, as a new client does. It does not connect to the primary. A silent
-    /// sentinel has 4 s to answer.
+    /// Asks the sentinels for the address of the primary, as a new client does. It does not connect to the primary. It waits
+    /// up to 4 s for the first sentinel that names a primary, and then usually at most 1 s for the others.
     ///
     /// # Errors
     /// No sentinel knows the primary.
@@ -487,8 +487,8 @@ struct Rank {
     own_epoch: Option<u64>,
 }
 
-/// The user may lack permission to read the epoch on some sentinels. Such an answer gets the epoch of the other answers with the
-/// same address.
+/// How well the answers in `named` support `primary`. An answer has no epoch if the user may not read it on that sentinel. Such an
+/// answer gets the highest epoch of the answers that name the same address.
 fn rank(primary: &NamedPrimary, named: &BTreeMap<usize, NamedPrimary>) -> Rank {
     let epoch_of = |answer: &NamedPrimary| {
         let same = named.values().filter(|it| it.endpoint == answer.endpoint);

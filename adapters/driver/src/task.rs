@@ -7,8 +7,8 @@
 //!                    again while work is left, then sleep
 //! ```
 //!
-//! The task reads even if a node does not accept its writes: otherwise, two sides that only write would block each other. It
-//! reads everything that has arrived before it lets a command time out. Renewals do not wait for that.
+//! The task reads even if a node does not accept its writes: otherwise, two sides that only write would block each other. Before
+//! it lets a command time out, it reads all input, but for at most [`TURNS`] turns. Renewals do not wait until all input is read.
 
 use core::future::Future;
 use core::mem;
@@ -118,7 +118,7 @@ struct Effects {
 }
 
 impl Effects {
-    /// The number of tasks to wake.
+    /// The number of tasks to wake, without the readers of events.
     fn callers(&self) -> usize {
         self.wakers.len() + self.granted.len() + self.released.len()
     }
@@ -212,7 +212,7 @@ impl Driver {
         if shared.core.poll_timeout().is_some_and(due) {
             shared.core.handle_timeout(now);
         } else if self.deadline.is_some_and(|at| at + CATCH_UP <= now) {
-            // Timeouts wait for the timer or the last turn, which may take seconds. Renewals depend on no reply.
+            // Under load, the task may put off `handle_timeout` for seconds. Renewals must not wait, and unread replies do not matter.
             shared.core.handle_renewals(now);
         }
         let behind_since = self.behind_since.take();

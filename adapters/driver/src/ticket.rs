@@ -173,7 +173,7 @@ impl Client {
 
 impl Request {
     /// Takes the lock over with this ticket, and never acquires a free lock; see [`Client::adopt`]. The request must have the key
-    /// of the ticket.
+    /// of the ticket. This also sets the [`ttl`](Self::ttl) to that of the ticket.
     pub const fn ticket(mut self, ticket: &Ticket) -> Self {
         self.adopts = Some(ticket.detached);
         self.ttl = ticket.ttl;

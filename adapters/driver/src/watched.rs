@@ -9,8 +9,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 
 use smallvec::SmallVec;
 
-/// Locks a mutex, even if it is poisoned. Our own code does not panic under a mutex, but the socket of a runtime may. Even then,
-/// the core can end all locks by its timers.
+/// Locks a mutex, even if it is poisoned. Our own code does not panic under a mutex, but the socket of a runtime may. If that
+/// panic ends the client's task, its drop still needs the mutexes to tell all callers.
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -106,8 +106,8 @@ impl Runtime for TokioRuntime {
     }
 
     fn now(&self) -> Instant {
-        // A test may have paused the clock of the caller's runtime, but not that of our own thread.
-        // And `enter` panics at the end of a thread, where a guard in a thread-local value is dropped.
+        // Use the system's clock in two cases. With our own thread, no test can pause our runtime's clock. And `enter` would panic
+        // while a thread ends, which happens if a thread-local value drops a guard.
         let is_ending = || Handle::try_current().is_err_and(|it| it.is_thread_local_destroyed());
         if self.thread.is_some() || is_ending() {
             return Instant::now();
