@@ -164,7 +164,8 @@ fn refusal(text: impl Display) -> clap::Error {
 }
 
 impl NodeArgs {
-    /// The error if one of `words`, or the value of a TLS option, is a ticket or the URL of a node. A later error would show it.
+    /// The error if a word or a TLS option is a ticket or a node's URL, or a word is a PEM text. A later error would print that
+    /// secret.
     fn stray_secret(&self, words: &[&[u8]]) -> Option<&'static str> {
         let files = [&self.ca_file, &self.cert_file, &self.key_file]
             .into_iter()
@@ -221,9 +222,9 @@ pub(crate) fn is_inner() -> bool {
     env::var_os("QUORLOCK_VALID_UNTIL_MS").is_some_and(|it| !it.is_empty())
 }
 
-/// Returns an error if a variable looks like an option that decides who may run, but sets nothing. Such a host would lock in
-/// another way than the others, and no message would show it. A script may still pass a variable of its own to the option, and an
-/// inner `quorlock run` may inherit that variable. `command` must still have the variables that are empty or off.
+/// Returns an error if a `QUORLOCK_` variable is named like an option, but quorlock does not read it, such as `QUORLOCK_EVERY`.
+/// Otherwise this host would silently lock in another way than the others. There is no error if the command line has that option, or
+/// if an outer `quorlock run` has started this process. `command` must still declare the variables that are empty or off.
 fn unread_variable(command: &clap::Command, matches: &ArgMatches) -> Option<String> {
     const WITHOUT_VARIABLE: [&str; 5] = ["at_least", "every", "nodes", "permits", "shards"];
     let (subcommand, given) = matches.subcommand().filter(|_| !is_inner())?;
@@ -406,12 +407,12 @@ pub(crate) enum Action {
     ///
     /// Acquires the lock KEY, runs CMD, renews the lock while CMD runs, and releases it.
     ///
-    /// CMD gets these variables: QUORLOCK_KEY, QUORLOCK_OWNER, QUORLOCK_VALID_UNTIL_MS (the end of the first lease, as Unix time
-    /// in ms) and QUORLOCK_TOKEN. This fencing token is a number that rises each time KEY is locked. Send it with every write, so
-    /// that the storage can refuse a token below the highest one that it has seen. With several keys, QUORLOCK_KEYS and
-    /// QUORLOCK_TOKENS have a line for each key (KEY and KEY=TOKEN), and replace QUORLOCK_KEY, QUORLOCK_OWNER and QUORLOCK_TOKEN.
-    /// CMD does not get QUORLOCK_NODES and QUORLOCK_SHARDS, because they may contain passwords. Nor does it get
-    /// QUORLOCK_PASSWORD_FILE and QUORLOCK_USER.
+    /// CMD gets these variables: QUORLOCK_KEY, QUORLOCK_OWNER, QUORLOCK_VALID_UNTIL_MS (the end of the first lease, as Unix time in
+    /// ms) and, unless fencing is off, QUORLOCK_TOKEN. This fencing token is a number that rises each time KEY is locked. Send it with
+    /// every write, so that the storage can refuse a token below the highest one that it has seen. With several keys, QUORLOCK_KEYS
+    /// and QUORLOCK_TOKENS have a line for each key (KEY and KEY=TOKEN), and replace QUORLOCK_KEY, QUORLOCK_OWNER and QUORLOCK_TOKEN.
+    /// CMD does not get QUORLOCK_NODES and QUORLOCK_SHARDS, because they may contain passwords. Nor does it get QUORLOCK_PASSWORD_FILE
+    /// and QUORLOCK_USER.
     ///
     /// quorlock passes signals on to CMD. If the lock can't be renewed, quorlock ends CMD, and all processes that CMD has started,
     /// before another client can get the lock. That works even if quorlock itself is killed or suspended. It can't end processes of
@@ -431,7 +432,7 @@ pub(crate) enum Action {
     /// Ends within --wait, even if no node can be reached. With --restart-check strict, a node that is not armed begins its
     /// quarantine now, as with `quorlock run`.
     ///
-    /// Exit status: 0 a quorum votes; 64 bad arguments; 69 no quorum votes.
+    /// Exit status: 0 a quorum votes (with --cluster and no KEY: each primary votes); 64 bad arguments; 69 too few nodes vote.
     Status(StatusArgs),
     /// Take the lock KEY away from its holder.
     ///
@@ -439,7 +440,7 @@ pub(crate) enum Action {
     /// This also removes the mark of a job that is done (`quorlock run --every`), so that the job can run again. Then it shows who
     /// has the lock. With `quorlock run --permits`, the locks are KEY#0, KEY#1 and so on.
     ///
-    /// If keys without a quorum block the lock, this first waits for about 5 s, because their owner may be just getting the lock.
+    /// If keys without a quorum block the lock, this first waits for up to about 5 s: their owner may be about to get the lock.
     ///
     /// Exit status: 0 the holder does not have the lock any more; 64 bad arguments; 69 it may still have the lock.
     Unlock(LockArgs),
@@ -664,8 +665,8 @@ pub(crate) struct RunArgs {
     /// Run CMD once per interval, even if several hosts start it.
     ///
     /// For a job that cron starts on several hosts: one host runs CMD, and the others end with 0. If CMD fails, the next host tries
-    /// it. The clocks of the hosts may differ by a little less than half of the interval. With 0, CMD runs under a plain lock. If
-    /// an earlier run has marked the job as done, that mark blocks the lock until it ends or `quorlock unlock` removes it.
+    /// it. The clocks of the hosts may differ by a little less than half of the interval. With --every 0, CMD runs under a plain lock.
+    /// Then the mark that an earlier run has left blocks the lock, until the mark expires or `quorlock unlock` removes it.
     #[arg(long, value_name = "DURATION", value_parser = up_to::<99>, conflicts_with_all = ["at_least", "keys"])]
     pub(crate) every: Option<Duration>,
 
@@ -703,8 +704,8 @@ pub(crate) struct RunArgs {
 
     /// Lock several keys, all of them or none. Give the option once for each key, and no KEY.
     ///
-    /// The keys may be on different shards, or in different hash slots of a cluster. With --fair they must be: quorlock refuses
-    /// two keys that the same nodes would grant together.
+    /// The keys may be on different shards, or in different hash slots of a cluster. With --fair, quorlock refuses two keys on the
+    /// same nodes, unless they are in different hash slots of a cluster.
     #[arg(long = "key", value_name = "KEY", value_parser = key())]
     pub(crate) keys: Vec<Bytes>,
 
@@ -724,9 +725,9 @@ pub(crate) struct RunArgs {
     #[arg(trailing_var_arg = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
 
-    /// The time between SIGTERM and SIGKILL. It applies if the lock is lost, or if a signal has killed CMD but not its children. If
-    /// the lock can't be renewed, this time is at most a fifth of --ttl, so that CMD runs for as long as is safe. With 0, there is
-    /// only SIGKILL.
+    /// The longest time between SIGTERM and SIGKILL. It applies if the lock is lost, if quorlock is killed, or if a signal has killed
+    /// CMD but not its children. SIGKILL is always due before the lease ends. If the lock can't be renewed, this time is at most a
+    /// fifth of --ttl, so that CMD runs for as long as is safe. With 0, there is only SIGKILL.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration, help_heading = "Processes")]
     pub(crate) kill_after: Duration,
 
@@ -890,7 +891,7 @@ fn ttl(text: &str) -> Result<Ttl, String> {
     max_ttl(text)
 }
 
-/// Checks the limits that the client of `run` has. The other subcommands shorten this timeout, so their clients would accept more.
+/// Parses `--replica-timeout` with the limits of `run`. The other subcommands shorten the timeout, so their clients can't check it.
 fn replica_timeout(text: &str) -> Result<Duration, String> {
     let timeout = duration(text)?;
     let checked = Timing::DEFAULT.check_replica_timeout(timeout);

@@ -235,7 +235,7 @@ fn differs(node: &NodeStatus, told: &NodeStatus, ago: Duration) -> bool {
     is_new_problem || node.warning.is_some() && node.warning != told.warning
 }
 
-/// A connection for single commands, which the client for locks does not send. It has done its handshake.
+/// A connection for commands that the lock client can't send, such as `SCAN` or `CLIENT LIST`. It has done its handshake.
 pub(crate) struct AdminConnection {
     stream: Box<dyn Stream>,
     /// The address of the server, if sentinels have named it. The name of the node shows only the sentinels.

@@ -59,7 +59,7 @@ impl Moment {
 /// signal.
 const MARGIN_MIN: Duration = Duration::from_millis(50);
 
-/// A long lease gets a margin of 5 %: the keeper of a busy machine may have to wait that long.
+/// A long lease gets a margin of one twentieth (5 %), because on a busy machine the keeper may wait that long for a processor.
 const MARGIN_PART: u32 = 20;
 
 /// While the lock is held, `SIGTERM` is due at most this part of the lease before `SIGKILL`, even if `--kill-after` is longer. A

@@ -81,9 +81,9 @@ impl Exit {
         }
     }
 
-    /// The status for the end of `main`. Does not return if this process must end by a signal: bash ends a script after Ctrl-C
-    /// only if that has killed the current command, and systemd takes a service that was killed by `SIGTERM` as stopped, but 143 as
-    /// a failure.
+    /// The status for the end of `main`. After a signal in [`PASSED_ON`], this kills the process with that signal instead, because an
+    /// exit status would not do. After Ctrl-C, bash ends a script only if `SIGINT` has killed the current command. And systemd counts
+    /// a service that `SIGTERM` has killed as stopped, but one that exits with 143 as failed.
     pub(crate) fn end(self) -> ExitCode {
         let signals = PASSED_ON.map(Signal::as_raw);
         // such a signal can't end the first process of a container

@@ -185,7 +185,7 @@ pub(crate) struct PasswordFile {
 impl PasswordFile {
     fn open(path: PathBuf, username: Option<String>) -> Result<Self, Failed> {
         let password = read_password(&path).map_err(|error| {
-            // a password in base64 may begin with `/`
+            // show the path only if it or its folder exists; the folder `/` does not count, since base64 passwords may begin with `/`
             let has_folder = path.parent().is_some_and(|it| it != "/" && it.is_dir());
             Failed::usage(if has_folder || path.exists() {
                 format!("{}: {error}", path.display())

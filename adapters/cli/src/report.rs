@@ -117,8 +117,8 @@ impl Display for Fields {
     }
 }
 
-/// A part of the lock was acquired. A lock without shards has one part. `until` is the end of validity of the whole lock.
-/// `embedded` says that the nodes run inside this process.
+/// A part of the lock was acquired. A lock has one part for each shard or hash slot of its keys. `until` is the end of validity of the
+/// whole lock. `embedded` says that the nodes run inside this process.
 pub(crate) fn acquired(part: &Guard, whole: &MultiGuard, until: u64, embedded: bool) -> Line {
     let (keys, waited, grant) = (part.keys(), whole.waited(), part.grant());
     let (client, token) = (part.client(), part.token().map(FencingToken::get));

@@ -175,7 +175,7 @@ async fn session(
         failed = poll_fn(|cx| supervisor.poll_interrupted(cx, keys)) => return Err(failed),
         checked = check_seeds(args, secrets, &groups) => checked?,
     }
-    // this comes after the check, because a server may have room for only one more connection
+    // the clients start only after `check_seeds` has closed its connections, because a server may have room for only one more
     let clients = keep_from_new_threads(|| Clients::start(args, secrets, groups, report))?;
     let job = job(args, &clients);
     // If the client ends while a `WAIT` blocks its connection, the server drops the later commands. Two `WAIT`s may come before a
@@ -276,7 +276,7 @@ async fn check_seeds(
         .fold(limit, |limit, span| limit.min(span / 16));
     for group in groups {
         let urls = group.nodes()?;
-        // each lookup of a name starts a thread, which may outlast the check
+        // each lookup of a host name starts a thread that may outlast the check, so each poll blocks the signals for new threads
         let check = seeds::check(&args.nodes, secrets, &urls, limit, SILENT_SEED);
         let mut check = pin!(check);
         // drops the warnings, because the client reports the nodes that it needs and can't use
@@ -394,7 +394,7 @@ fn refused(error: &AcquireError, keys: &Keys, args: &RunArgs) -> Failed {
         | AcquireError::Rejected { .. }
         | AcquireError::Unreachable { .. } => Exit::UNAVAILABLE,
     };
-    // the client knows the reason only after its time to connect, which may be longer than this wait
+    // the client learns why a node does not connect only after its connect timeout, which may be longer than `--wait`
     let is_connecting = matches!(error, AcquireError::Unreachable { refusal }
         if refusal.has(|it| *it == Problem::Connecting));
     let mut error = match (error, args.permits) {

@@ -13,8 +13,8 @@ use signal_hook::flag::register_conditional_shutdown;
 use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::SignalOnly;
 
-/// Signals that this process does not catch: it can't catch them, they report a fault in this program, or a terminal uses
-/// them to stop a job. The kernel does not stop a job that no shell could continue.
+/// Signals that this process does not catch: it can't catch them, they report a fault in this program, or Rust ignores them
+/// (`SIGPIPE`). Or a terminal uses them to stop a job; then the kernel decides, and stops only a job that a shell can continue.
 const LEFT_ALONE: [Signal; 13] = [
     Signal::ABORT,
     Signal::BUS,
@@ -89,8 +89,8 @@ fn status_of(process: impl Display) -> String {
     String::from_utf8_lossy_owned(status)
 }
 
-/// Lets Ctrl-C and `docker stop` end the first process of a container, until [`Signals::start`]. The kernel drops each signal that
-/// this process does not catch.
+/// Lets Ctrl-C and `docker stop` end this process if it is the first process of a container (PID 1), until [`Signals::start`]. The
+/// kernel drops each signal that PID 1 does not catch.
 pub(crate) fn let_signals_end_first_process() {
     if std::process::id() != 1 {
         return;

@@ -70,7 +70,7 @@ async fn ask_nodes(
     let mut knew_all_slots = false;
     let reading = async {
         observer.connect_all(args).await?;
-        // this comes first, so that `nodes` has each primary of a whole map
+        // read this before `nodes`: if the map of slots is complete, `nodes` then has all its primaries
         knew_all_slots = client.knows_all_slots();
         nodes = client.nodes();
         let Some(key) = key else { return Ok(()) };
@@ -117,7 +117,7 @@ async fn ask_nodes(
     } else {
         client.votes_needed()
     };
-    // after `unlock`, another try could take the lock from the next holder
+    // `unlock` must not suggest another try here, because that try could take the lock away from the next holder
     let shown = lock.as_ref().filter(|_| !unlock);
     let unread = shown.and_then(|(_, status)| why_unread(status));
     let is_known = lock
@@ -250,7 +250,7 @@ async fn probe_nodes(
     /// A node says that its cluster is down only if the command has a key. This is a separate probe, because the node may answer
     /// it with a redirect, which would hide other errors.
     const WITH_KEY: [&[u8]; 4] = [b"EVAL", b"#!lua\nreturn 1", b"1", b"quorlock:probe"];
-    /// Shows that Redis 6 refuses writes, if the user may run `SET`. Changes nothing, because there is no such key.
+    /// Shows whether a Redis 6 server refuses writes. Needs the permission for `SET`. Changes nothing: the key does not exist.
     const WRITE: [&[u8]; 4] = [b"SET", b"quorlock:probe", b"", b"XX"];
     /// Returns [`Probed::lead`] in seconds.
     const LEAD: &[u8] =
@@ -276,7 +276,7 @@ async fn probe_nodes(
     let mut probes = vec![PROBE.to_vec(), vec![b"TIME"], WRITE.to_vec()];
     probes.extend(is_cluster.then(|| WITH_KEY.to_vec()));
     probes.extend((fencing == Fencing::On).then(|| vec![b"ZSCORE", COUNTERS, b"-"]));
-    // also without fencing, because a user for monitoring turns it off
+    // checks the counters even with `--fencing off`: a monitoring user may give that option while other clients use tokens
     let asks_lead = !is_cluster && observer.client.nodes().len() > 1;
     probes.extend(asks_lead.then(|| vec![b"EVAL", LEAD, b"1", COUNTERS]));
     let read = |reply: Value<'_>| (reply.as_error().map(ServerError::new), reply.as_int());

@@ -1,4 +1,4 @@
-//! `quorlock watch`: prints each change of a lock.
+//! `quorlock watch`: polls a lock, and prints a line when its state or its holder has changed.
 
 use core::time::Duration;
 use std::io::{self, IsTerminal, Write};
@@ -25,8 +25,8 @@ const PERIOD: Duration = Duration::from_millis(250);
 /// The longest wait for the name of a holder, whatever `--wait` says.
 const NAME_LIMIT: Duration = Duration::from_secs(2);
 
-/// The output waits for the name of a holder. So if no node has answered, it stops asking for names for a
-/// while. That pause is the time of the wait, multiplied by this number. At most one second of the wait counts.
+/// A search for the name of a holder delays the output. So if no node answers, `watch` stops searching for a while: for this many
+/// times as long as the search took. At most one second of the search counts.
 const NAME_BACKOFF: u32 = 8;
 
 /// A failed search for a name causes a pause only if it took at least this long. Holders that come during a pause get no name,

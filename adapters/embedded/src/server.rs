@@ -256,7 +256,7 @@ impl ServerState {
         Some(id)
     }
 
-    /// Appends the replies to `input` to the outbox. Also returns whether the connection stays open.
+    /// Answers the requests in `input`, and appends the replies to the outbox. Also returns whether the connection stays open.
     fn answer(
         &mut self,
         id: ConnectionId,

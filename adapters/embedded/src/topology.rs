@@ -179,8 +179,8 @@ impl ClusterView {
     }
 }
 
-/// A position in the changes of a node since its last restart. A later position is larger. It counts the requests that have
-/// changed something.
+/// A position in the changes of a node since its last restart. A later position is larger. It counts the requests that have changed
+/// something, but only after [`let_replicas_lag`](crate::Node::let_replicas_lag).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Offset(u64);
 

@@ -10,10 +10,11 @@
 //!     └ witness   only in a terminal: knows which signals the whole job got
 //! ```
 //!
-//! The keeper has its own process group, so that Ctrl-Z does not stop it. On Linux, it adopts every process that
-//! the command leaves behind (`PR_SET_CHILD_SUBREAPER` in prctl(2)). So as long as the keeper has a child, a process of the
-//! command is running. If the keeper itself is killed, `quorlock` adopts these processes and kills them. It also
-//! kills them if the keeper misses a deadline.
+//! The keeper has its own process group, so that Ctrl-Z does not stop it. On Linux, it adopts every process that the command leaves
+//! behind (`PR_SET_CHILD_SUBREAPER` in prctl(2)). So as long as the keeper has a child other than the witness, a process of the
+//! command is running. If the keeper itself is killed, `quorlock` adopts these processes and kills them. It also kills them if the
+//! keeper misses a deadline. In this module, a *step* is a process that the command has started, and the *job* is the shell's job in a
+//! terminal: the process group of `quorlock`.
 //!
 //! Other systems have no such adoption. There, only the command and its process group are ended, and `quorlock` does not
 //! wait for processes that the command leaves running.
@@ -124,8 +125,8 @@ impl Keeper {
         if let Some(job) = job {
             command.arg(job.to_string());
         }
-        // No shell can continue a job that leads its session. The kernel ignores Ctrl-Z for this job only if the keeper is in its
-        // group or in another session. So the keeper stays in the job until it has started the command.
+        // No shell can continue a job that leads its session. The kernel ignores Ctrl-Z for such a job only if the keeper is in the
+        // job's group or in another session. So the keeper stays in that group until it has started the starter and the witness.
         if job.is_none() || job != tree::own_session() {
             command.process_group(0);
         }
@@ -251,7 +252,7 @@ impl Keeper {
                 .retain(|(pid, start)| tree::may_still_run(*pid, *start));
             let left = tree::descendants_through(|child| !self.is_inherited(child));
             if left.is_empty() {
-                // a search that works finds every child; the inherited ones are left out here
+                // if a child is left and it can't be an inherited one, the search has missed it
                 let may_have_failed = self.inherited.is_empty() || !tree::finds_all();
                 if !(tree::ADOPTS && has_children && may_have_failed) {
                     return;

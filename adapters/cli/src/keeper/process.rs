@@ -38,7 +38,7 @@ const TIME_TO_KILL: Duration = Duration::from_micros(500);
 /// What each further thread adds to that time (measured with 10,000 threads). The search for children reads a file for each one.
 const TIME_PER_THREAD: Duration = Duration::from_micros(50);
 
-/// How long before the deadline the keeper counts the processes.
+/// The keeper counts the processes this long before `SIGKILL` is due, or when `SIGTERM` is due if that is earlier.
 const COUNT_BEFORE: Duration = Duration::from_secs(1);
 
 /// The keeper waits for an answer of the witness only if the deadline is at least this far away.
@@ -134,10 +134,10 @@ fn raise_priority() {
     }
 }
 
-/// Starts the starter, and then the witness. So the witness knows no signal that the starter has missed.
+/// Starts the starter, and then the witness. In this order, the starter also gets each signal to the job that the witness gets.
 ///
-/// The witness must not start before the lock is granted. Its parent is in another group of the session, so the job would not
-/// count as orphaned. Then the kernel would not end a stopped `quorlock` that still waits for the lock after its shell is gone.
+/// The witness must not start before the lock is granted. If the shell dies while a stopped `quorlock` still waits, the kernel ends
+/// the job only if its group is orphaned. A witness prevents that, because its parent is in another group of the session.
 fn start_children(
     job: &Assignment,
     terminal_job: Option<Pid>,
@@ -425,7 +425,7 @@ impl Supervision {
                 } else {
                     Ending::Deadline
                 });
-                // `quorlock` is stopped too, and must continue to report this
+                // `quorlock` may be stopped: wake it, so that it can report the loss
                 self.stop_or_continue_quorlock(Signal::CONT);
             }
             // a command that was not started has nothing to clean up
@@ -515,7 +515,7 @@ impl Supervision {
         }
     }
 
-    /// Continues the stopped steps only after they have the signal. Otherwise they would first go on with their work.
+    /// Passes a signal on unless the job has got it. Only then continues stopped steps, or they would first go on with their work.
     fn pass_on_unless(&self, was_received: bool, signal: Signal) {
         if !was_received {
             self.tree.pass_on(signal, self.witness_pid());
@@ -531,7 +531,7 @@ impl Supervision {
         left
     }
 
-    /// Ends the witness. Until `wait` reports its end, it does not count as a process of the command.
+    /// Kills the witness. The keeper remembers its id until `wait` reports its end, so that `left_running` leaves it out.
     fn dismiss_witness(&self) {
         self.witness.iter().for_each(Witness::dismiss);
     }

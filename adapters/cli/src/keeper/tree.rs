@@ -103,7 +103,7 @@ impl ProcessTree {
         matches!(self.state, CommandState::Ended(_))
     }
 
-    /// Call this whenever processes have ended, from the end of the command on.
+    /// Notes whether the group of the command is empty. After the command has ended, call this each time that a process ends.
     pub(super) fn look_at_group(&mut self) {
         self.group_is_gone |= test_kill_process_group(self.command) == Err(Errno::SRCH);
     }
@@ -112,8 +112,8 @@ impl ProcessTree {
         pid == self.command && !self.command_has_ended()
     }
 
-    /// Passes a signal on, except to processes that have left the terminal's job. The `witness` must not get it, or it would
-    /// report that the job has got the next one.
+    /// Passes a signal on, except to processes that have left the terminal's job. The `witness` must not get it. Otherwise, when
+    /// `quorlock` gets the same signal again, the witness would report that the whole job has got it.
     pub(super) fn pass_on(&self, signal: Signal, witness: Option<Pid>) {
         if is_for_all_steps(signal) {
             self.signal_group(signal, witness);
@@ -262,7 +262,7 @@ pub(super) fn continue_stopped(all: impl IntoIterator<Item = Pid>) {
     }
 }
 
-/// Whether a terminal sends this signal to all steps of a script.
+/// Whether this signal asks a process to end. The keeper passes such a signal on to all steps, and any other only to the command.
 pub(super) fn is_for_all_steps(signal: Signal) -> bool {
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM].contains(&signal)
 }
