@@ -70,12 +70,12 @@ impl CoreClient {
             link.session.identities.clone_from(&dropped.connections);
         }
         // The new node may replace a primary that has failed or frozen during a change of the password. So it inherits
-        // `last_accepted`, and the client makes no long pause if the node refuses it at first.
+        // `worked_until`, and the client makes no long pause if the node refuses it at first.
         let accepted = |it: &Link| {
             let is_stalled = it.phase == LinkPhase::Stalled;
-            is_stalled.then_some(cx.now).or(it.last_accepted)
+            is_stalled.then_some(cx.now).or(it.worked_until)
         };
-        link.last_accepted = self.links.iter().filter_map(accepted).max();
+        link.worked_until = self.links.iter().filter_map(accepted).max();
         match self.links.get_mut(node.index()) {
             Some(former) => *former = link,
             None => self.links.push(link),

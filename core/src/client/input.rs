@@ -65,7 +65,7 @@ impl CoreClient {
         } else if let Some(error) = found.unavailable {
             // the name of the node may lead to another server by now, or a later handshake finds this one usable again
             self.cut(node, Problem::Server(error));
-        } else if let Some(problem) = found.may_be_solved {
+        } else if let Some(problem) = found.reconnect_for {
             // only a new handshake can tell whether the node may vote
             self.cut(node, problem);
             self.connect(node);
@@ -159,7 +159,7 @@ struct Found {
     /// The reply to [`NodeRequest::Membership`].
     own_map: Option<SlotsReply>,
     /// The problem of a node that was excluded for its eviction policy. Set if the client must connect again to check the node.
-    may_be_solved: Option<Problem>,
+    reconnect_for: Option<Problem>,
     /// The node is of no use for a while.
     unavailable: Option<ServerError>,
     /// Why later replies on this connection may belong to other commands.
@@ -249,7 +249,7 @@ impl Reader<'_> {
             let is_needed =
                 self.locks.table.holds_lock() || releases.any(|it| it.outstanding().contains(node));
             if policy.is_none() || !is_needed {
-                self.found.may_be_solved = self.locks.problem(node);
+                self.found.reconnect_for = self.locks.problem(node);
             }
         } else if let Some(policy) = policy {
             let problem = Problem::Evicts(printable(policy));

@@ -314,7 +314,7 @@ impl CoreClient {
             return;
         };
         link.session.set_credentials(credentials);
-        link.credentials_change = true;
+        link.has_new_credentials = true;
         link.needs_login = link.phase == LinkPhase::Handshake;
         let is_refused = self.locks.problem(node).is_some_and(|it| it.is_permanent());
         if link.session.is_ready() {
@@ -768,14 +768,17 @@ impl CoreClient {
             return;
         };
         if link.may_be_replaced(now)
-            && let Some(problem) = self.locks.problem(node).filter(Problem::is_in_handshake)
+            && let Some(problem) = self
+                .locks
+                .problem(node)
+                .filter(Problem::needs_new_handshake)
         {
             // connect again, because an administrator may have given the user the missing permission
             self.cut(node, problem);
             return self.connect(node);
         }
         if link.is_old_and_idle(now)
-            && self.locks.cx.nodes.keeps_other_out(link.session.name())
+            && self.locks.cx.nodes.has_duplicate(link.session.name())
             && !self.locks.table.holds_lock()
         {
             // Another node leads to the same server, and this node may be the one with an old DNS record. The client waits until it

@@ -43,7 +43,7 @@ pub(crate) enum HandshakeStep {
     KillOld,
     /// Its answer does not matter: `CLIENT SETNAME`, `SCRIPT LOAD`.
     Optional,
-    RaiseScore,
+    TryZadd,
     Replicas,
     Scripts,
     Select,
@@ -133,7 +133,7 @@ impl Handshake {
     }
 
     /// Whether the server has not answered anything yet.
-    pub(crate) fn is_first_question(&self) -> bool {
+    pub(crate) fn awaits_hello_reply(&self) -> bool {
         self.steps.front() == Some(&HandshakeStep::Hello)
     }
 
@@ -185,25 +185,25 @@ impl Handshake {
             }
             (HandshakeStep::TryKill, None) => self.info.can_kill = true,
             // `INFO` got the same error, so this is probably a proxy whose server is down, and no missing permission
-            (HandshakeStep::RaiseScore, Some(error))
+            (HandshakeStep::TryZadd, Some(error))
                 if error.is_unknown() && self.info.cannot_read_info.as_ref() == Some(&error) =>
             {
                 return Err(SessionError::Refused(error));
             }
             // this replica has not answered `READONLY`, so it may accept writes
-            (HandshakeStep::RaiseScore, error)
+            (HandshakeStep::TryZadd, error)
                 if self.is_replica && (error.is_none() || !self.needs.cluster) =>
             {
                 return Err(OtherServer::Replica.into());
             }
-            (HandshakeStep::RaiseScore, None) => self.info.can_raise_scores = true,
-            (HandshakeStep::RaiseScore, Some(error))
+            (HandshakeStep::TryZadd, None) => self.info.can_raise_scores = true,
+            (HandshakeStep::TryZadd, Some(error))
                 if error.code() == "NOPERM" || error.lacks_command() =>
             {
                 self.info.cannot_count = Some(error);
             }
             // the server refuses all writes for now; if it also lacks `GT`, each acquire falls back to a script
-            (HandshakeStep::RaiseScore, Some(error))
+            (HandshakeStep::TryZadd, Some(error))
                 if matches!(error.code(), "MISCONF" | "NOREPLICAS" | "OOM") =>
             {
                 self.info.can_raise_scores = true;
@@ -234,7 +234,7 @@ impl Handshake {
                 | HandshakeStep::TryKill
                 | HandshakeStep::KillOld
                 | HandshakeStep::Optional
-                | HandshakeStep::RaiseScore
+                | HandshakeStep::TryZadd
                 | HandshakeStep::Replicas
                 | HandshakeStep::Scripts
                 | HandshakeStep::Select
@@ -314,7 +314,7 @@ impl Handshake {
         self.ask(out, HandshakeStep::Scripts, &[b"EVALSHA", NO_SCRIPT, b"0"]);
         // `XX`: as there is no such member, nothing is written
         let zadd: [&[u8]; 7] = [b"ZADD", COUNTERS, b"XX", b"GT", b"CH", b"0", b"-"];
-        self.ask(out, HandshakeStep::RaiseScore, &zadd);
+        self.ask(out, HandshakeStep::TryZadd, &zadd);
         if let Some(replication) = self.needs.replication {
             let words = replication.trial();
             self.ask(out, HandshakeStep::Replicas, words);

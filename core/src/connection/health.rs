@@ -82,9 +82,9 @@ pub(crate) struct Link {
     /// Whether credentials were set while the handshake was pending. The client logs in with them after it.
     pub(crate) needs_login: bool,
     /// Whether the caller has set credentials since the start. Then it may set others soon.
-    pub(crate) credentials_change: bool,
+    pub(crate) has_new_credentials: bool,
     /// The end of the last connection that completed its handshake. A new node of a cluster inherits it from the others.
-    pub(crate) last_accepted: Option<Instant>,
+    pub(crate) worked_until: Option<Instant>,
     /// The deadline of the present attempt to connect, with its handshake.
     pub(crate) connect_ends: Instant,
     /// How many more silent handshakes a probe may end; see [`HANDSHAKE_PROBES`]. Zero if the node has never worked.
@@ -94,7 +94,7 @@ pub(crate) struct Link {
     /// What the adapter calls the server of the present connection, if it has said so.
     pub(crate) server_name: Option<String>,
     /// How many commands may have raised a token counter. It wraps around.
-    counted: u8,
+    counter_commands: u8,
     /// How many connections have failed in a row without lasting for a while.
     failures: u32,
     /// When the last handshake was done.
@@ -170,13 +170,13 @@ impl Link {
             nudged: Instant::ORIGIN,
             asked_for_time: Instant::ORIGIN,
             asked_for_policy: Instant::ORIGIN,
-            counted: 0,
+            counter_commands: 0,
             phase: LinkPhase::Waiting,
             check_at: Instant::NEVER,
             deferred: Deferred::default(),
             needs_login: false,
-            credentials_change: false,
-            last_accepted: None,
+            has_new_credentials: false,
+            worked_until: None,
             connect_ends: Instant::NEVER,
             handshake_probes: 0,
             timeout_reason: None,
@@ -252,9 +252,9 @@ impl Link {
     /// 256 commands, because the server may have lost it. Sends nothing in a cluster: each slot has its own set there, and
     /// unpadded sets use less memory.
     pub(crate) fn pad_counters(&mut self, now: Instant, config: &Config) {
-        self.counted = self.counted.wrapping_add(1);
+        self.counter_commands = self.counter_commands.wrapping_add(1);
         let in_cluster = || config.cluster.is_some() || self.session.info().in_cluster;
-        if self.counted == 16 && config.fencing == Fencing::On && !in_cluster() {
+        if self.counter_commands == 16 && config.fencing == Fencing::On && !in_cluster() {
             self.session.send(now, NodeRequest::Unchecked, PADDING);
         }
     }
@@ -272,16 +272,16 @@ impl Link {
     /// Call this when a connection ends. Returns true if a refused password may only mean that it is being changed.
     pub(crate) fn password_may_be_changing(&mut self, now: Instant) -> bool {
         if matches!(self.phase, LinkPhase::Ready | LinkPhase::Stalled) {
-            self.last_accepted = Some(now);
+            self.worked_until = Some(now);
         }
         // the next handshake uses the new credentials, which the server has not seen yet
         let has_untried = mem::take(&mut self.needs_login);
-        has_untried || self.credentials_change && self.has_just_worked(now)
+        has_untried || self.has_new_credentials && self.has_just_worked(now)
     }
 
     /// Whether the last working connection has ended only a short time ago.
     pub(crate) fn has_just_worked(&self, now: Instant) -> bool {
-        self.last_accepted
+        self.worked_until
             .is_some_and(|at| now < at + TIME_FOR_A_CHANGE)
     }
 

@@ -363,7 +363,7 @@ impl<T> Session<T> {
     /// Whether the server has answered anything on this connection.
     fn has_answered(&self) -> bool {
         let handshake = self.handshake.as_ref();
-        !handshake.is_some_and(Handshake::is_first_question)
+        !handshake.is_some_and(Handshake::awaits_hello_reply)
     }
 
     /// The reason why the connection has ended, for the user. Adds a hint if the server never answered: TLS ports and proxies

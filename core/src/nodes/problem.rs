@@ -142,7 +142,7 @@ impl Problem {
     }
 
     /// Whether only a new handshake can show that the problem is solved.
-    pub(crate) const fn is_in_handshake(&self) -> bool {
+    pub(crate) const fn needs_new_handshake(&self) -> bool {
         matches!(
             self,
             Self::CannotCount(_) | Self::CannotWait(_) | Self::NeedsInfo(_) | Self::NeedsScripts(_)

@@ -59,9 +59,9 @@ impl Nodes {
         // Our keys may be gone if the server has changed, or if our only node was a replica while we were disconnected. Then the
         // caller renews all locks early. A client of a cluster does not: there a new primary is another node, and a restarted node
         // may have old copies of keys that have moved.
-        let is_new =
+        let may_lack_keys =
             (replaced.is_some() || self.members.len() == 1) && self.config.cluster.is_none();
-        (changed, is_new || has_jumped)
+        (changed, may_lack_keys || has_jumped)
     }
 
     /// The problem if a new connection leads to the server of another node: that server would vote twice, also on renewals. This
@@ -96,7 +96,7 @@ impl Nodes {
     }
 
     /// Whether another node is refused because it leads to the server of the node with this name.
-    pub(crate) fn keeps_other_out(&self, name: &str) -> bool {
+    pub(crate) fn has_duplicate(&self, name: &str) -> bool {
         let mut problems = self.entries.iter().map(|it| &it.problem);
         problems.any(|it| matches!(it, Some(Problem::SameServer(other)) if **other == *name))
     }
