@@ -28,7 +28,7 @@ const READ_PER_WAKE: usize = 64 * 1024;
 const FLOOD: usize = 2 * 1024 * 1024;
 
 /// While the node sends nothing, [`Flood::level`] falls by this many bytes per microsecond.
-const FORGOTTEN: u64 = 8;
+const FLOOD_DECAY: u64 = 8;
 
 /// If this many bytes wait to be written, the connection takes no more from the core.
 const OUTPUT_FULL: usize = 64 * 1024;
@@ -71,7 +71,7 @@ pub(crate) struct Transport {
     /// Ready with new credentials, before those of the connection expire.
     renewing: Option<BoxFuture<'static, Login>>,
     /// Whether the futures above were polled since the task was woken.
-    looked: bool,
+    is_background_polled: bool,
     /// Bytes that were read, for the core.
     input: BytesMut,
     /// Bytes that the socket has not accepted yet.
@@ -82,7 +82,7 @@ pub(crate) struct Transport {
     /// reason before it closes.
     broken: Option<io::Error>,
     /// Whether reading must wait: either the socket has no more bytes and will wake the task, or the node has sent too much.
-    read: bool,
+    is_drained: bool,
     /// How many bytes were read since the task was woken.
     taken: usize,
     flood: Flood,
@@ -135,12 +135,12 @@ impl Transport {
             probes: VecDeque::new(),
             provider: None,
             renewing: None,
-            looked: true,
+            is_background_polled: true,
             input: BytesMut::new(),
             output: BytesMut::new(),
             news: TransportEvents::default(),
             broken: None,
-            read: true,
+            is_drained: true,
             taken: 0,
             flood: Flood::default(),
             flood_limit: FLOOD.max(largest_reply.saturating_mul(2)) as u64,
@@ -209,7 +209,7 @@ impl Transport {
             }
             Ok(())
         }));
-        self.looked = false;
+        self.is_background_polled = false;
     }
 
     /// The core ends the connection, for example because the server is full. In a cluster, the next one begins with the next
@@ -231,18 +231,18 @@ impl Transport {
 
     /// Allows the connection to read again, at the beginning of a poll.
     pub(crate) const fn wake(&mut self) {
-        self.read = !matches!(self.state, SocketState::Up(_));
+        self.is_drained = !matches!(self.state, SocketState::Up(_));
         self.taken = 0;
-        self.looked = false;
+        self.is_background_polled = false;
     }
 
     /// Whether the connection has emptied the socket or reached the read limit since [`wake`](Self::wake).
-    pub(crate) const fn is_read(&self) -> bool {
-        self.read
+    pub(crate) const fn is_drained(&self) -> bool {
+        self.is_drained
     }
 
     /// Whether reading stopped at the limit. Then there may be more bytes, although the socket will not wake the task.
-    pub(crate) const fn rests(&self) -> bool {
+    pub(crate) const fn has_reached_read_limit(&self) -> bool {
         self.taken >= READ_PER_WAKE
     }
 
@@ -263,9 +263,9 @@ impl Transport {
                     }
                     self.news.primary = moved.as_ref().map(|(at, _)| format!("primary {at}"));
                     self.moved = moved;
-                    self.looked = false;
+                    self.is_background_polled = false;
                     self.news.connected = true;
-                    self.read = false;
+                    self.is_drained = false;
                 }
                 Poll::Ready(Err(error)) => self.fail(&error),
             }
@@ -275,7 +275,7 @@ impl Transport {
             let words = "it sends far more than it was asked for: messages have piled up during a pause of this process, or it is no Redis server";
             self.fail(&io::Error::other(words));
         }
-        self.look(cx);
+        self.poll_background(cx);
     }
 
     /// Passes the credentials to the core, and schedules their renewal.
@@ -286,11 +286,11 @@ impl Transport {
     }
 
     /// Polls the probes, the credentials and the address watch.
-    fn look(&mut self, cx: &mut Context<'_>) {
-        if self.looked {
+    fn poll_background(&mut self, cx: &mut Context<'_>) {
+        if self.is_background_polled {
             return;
         }
-        self.looked = true;
+        self.is_background_polled = true;
         self.probes.retain_mut(|probe| {
             let outcome = probe.as_mut().poll(cx);
             self.news.probed |= matches!(outcome, Poll::Ready(Ok(())));
@@ -316,7 +316,7 @@ impl Transport {
     }
 
     fn read(&mut self, cx: &mut Context<'_>, scratch: &mut [u8], now: Instant) {
-        while !self.read {
+        while !self.is_drained {
             let SocketState::Up(stream) = &mut self.state else {
                 return;
             };
@@ -330,13 +330,13 @@ impl Transport {
                     self.rotation.has_failed = false;
                     self.taken += len;
                     self.flood.received(len, now);
-                    self.read = self.rests();
+                    self.is_drained = self.has_reached_read_limit();
                     self.input
                         .extend_from_slice(scratch.get(..len).unwrap_or(scratch));
                 }
                 Poll::Ready(Err(error)) => self.fail(&error),
                 Poll::Pending => {
-                    self.read = true;
+                    self.is_drained = true;
                     self.flood.paused_at.get_or_insert(now);
                     if let Some(error) = self.broken.take() {
                         self.fail(&error);
@@ -424,7 +424,7 @@ impl Transport {
 
     fn stop_writing(&mut self, error: io::Error) {
         self.broken = Some(error);
-        self.read = false;
+        self.is_drained = false;
     }
 
     fn fail(&mut self, error: &io::Error) {
@@ -439,7 +439,7 @@ impl Transport {
         self.probes.clear();
         self.renewing = None;
         self.broken = None;
-        self.read = true;
+        self.is_drained = true;
         self.flood = Flood::default();
     }
 }
@@ -449,7 +449,9 @@ impl Flood {
         if let Some(since) = self.paused_at.take() {
             let micros = now.saturating_duration_since(since).as_micros();
             let micros = u64::try_from(micros).unwrap_or(u64::MAX);
-            self.level = self.level.saturating_sub(micros.saturating_mul(FORGOTTEN));
+            self.level = self
+                .level
+                .saturating_sub(micros.saturating_mul(FLOOD_DECAY));
         }
         self.level += len as u64;
     }
@@ -570,7 +572,7 @@ mod tests {
         });
         assert!(send(&mut connection));
         assert_eq!(connection.output, b"uest"[..]);
-        assert!(!connection.is_read());
+        assert!(!connection.is_drained());
         let news = receive(&mut connection);
         assert_eq!(connection.input, words);
         assert_eq!(news.failed.as_deref(), Some("broken pipe"));
@@ -602,7 +604,7 @@ mod tests {
         assert!(!send(&mut connection));
         receive(&mut connection);
         assert_eq!(connection.input, b"+OK\r\n"[..]);
-        assert!(connection.is_read());
+        assert!(connection.is_drained());
     }
 
     #[test]
@@ -615,7 +617,7 @@ mod tests {
         });
         receive(&mut connection);
         let first = connection.input.len();
-        assert!(connection.is_read() && connection.rests());
+        assert!(connection.is_drained() && connection.has_reached_read_limit());
         assert!(
             (READ_PER_WAKE..READ_PER_WAKE + chunk.len()).contains(&first),
             "{first}"
@@ -623,7 +625,7 @@ mod tests {
         connection.wake();
         receive(&mut connection);
         assert_eq!(connection.input.len(), chunks * chunk.len());
-        assert!(connection.is_read() && !connection.rests());
+        assert!(connection.is_drained() && !connection.has_reached_read_limit());
     }
 
     /// Reads chunks of 16 kB until the connection gives up or has read a thousand of them, which is more than [`FLOOD`]. Returns

@@ -22,7 +22,7 @@ use crate::log;
 use crate::mailbox::{Outcome, Submission};
 use crate::nodes::{AllNames, NodeNames, named};
 use crate::runtime::Alarm;
-use crate::shared::{ClientState, FLUSH, Handle};
+use crate::shared::{CLOSE_TIMEOUT, ClientState, Handle};
 
 /// A lock that was granted. Dropping the guard releases the lock in the background.
 /// [`release`](Self::release) does the same and returns the result.
@@ -100,7 +100,7 @@ impl Guard {
         let (client, lock) = (&self.handle.state, self.end());
         client.with_core(|shared, now, _| {
             if !span.is_zero() {
-                shared.marks_due = Some(Instant::now() + FLUSH);
+                shared.marks_due = Some(Instant::now() + CLOSE_TIMEOUT);
             }
             shared.core.finish(now, lock, span).ok()
         });
@@ -125,7 +125,7 @@ impl Guard {
     }
 
     /// Forgets the lock without a release: its keys stay on the nodes.
-    pub(crate) fn give_away(&self) -> Result<(), UnknownLock> {
+    pub(crate) fn detach_in_core(&self) -> Result<(), UnknownLock> {
         let client = &self.handle.state;
         client.with_core(|shared, now, _| shared.core.detach(now, self.state.id()))
     }

@@ -441,7 +441,9 @@ impl Job {
                 .flat_map(|it| &it.nodes)
                 .flat_map(|(_, it)| it);
             let unmarked = answers.filter(|it| !it.is_mark()).count();
-            let is_refused = status.as_ref().is_some_and(|it| self.may_not_read(it));
+            let is_refused = status
+                .as_ref()
+                .is_some_and(|it| self.too_many_nodes_refuse(it));
             let holder = status.as_ref().map_or(&Holder::Unknown, |it| &it.holder);
             let elapsed = runtime.now().saturating_duration_since(ended);
             // a very short mark may be gone before the first answer
@@ -465,14 +467,14 @@ impl Job {
     }
 
     /// Whether too many nodes refuse permanently to show the mark.
-    fn may_not_read(&self, status: &LockStatus) -> bool {
+    fn too_many_nodes_refuse(&self, status: &LockStatus) -> bool {
         let problems = status.nodes.iter().filter_map(unread);
         let refusing = problems.filter(|(_, problem)| problem.is_permanent());
-        refusing.count() >= self.blocking(status)
+        refusing.count() >= self.marks_to_block(status)
     }
 
     /// How many marks block the lock. They need not be a quorum: two of four nodes are enough.
-    fn blocking(&self, status: &LockStatus) -> usize {
+    fn marks_to_block(&self, status: &LockStatus) -> usize {
         let needed = self.request.client().votes_needed();
         status.nodes.len().saturating_sub(needed) + 1
     }
@@ -646,14 +648,14 @@ impl WaitingHost<'_> {
         };
         self.note_servers(&status);
         self.has_seen_holder |= matches!(status.holder, Holder::Held { .. });
-        let blocking = job.blocking(&status);
+        let blocking = job.marks_to_block(&status);
         let mut marks: Vec<_> = status.nodes.iter().filter_map(|it| mark(&it.1)).collect();
         marks.sort_unstable();
         if let Some(left) = marks.iter().nth_back(blocking - 1) {
             return Ok(Some(*left));
         }
         let silent: Box<[_]> = status.nodes.iter().filter_map(unread).collect();
-        if job.may_not_read(&status) && !job.done_for.is_zero() {
+        if job.too_many_nodes_refuse(&status) && !job.done_for.is_zero() {
             let mut refusal = job.request.refusal_of(self.keys, self.waited());
             refusal.problems = silent;
             return Err(AcquireError::Rejected { refusal });

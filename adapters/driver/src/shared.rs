@@ -32,7 +32,7 @@ use crate::runtime::Runtime;
 use crate::watched::{Wakers, Watched, locked, try_locked, wake};
 
 /// How long the task waits for confirmed releases after the last handle was dropped.
-pub(crate) const FLUSH: Duration = Duration::from_secs(2);
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the drop of the last handle may block until the releases are sent and confirmed.
 const SEND: Duration = Duration::from_millis(50);
@@ -67,7 +67,7 @@ impl Drop for Handle {
     fn drop(&mut self) {
         // a named handle holds the unnamed one, whose drop closes the client
         if self.shard.is_none() {
-            self.state.close(FLUSH);
+            self.state.close(CLOSE_TIMEOUT);
             let ends = Monotonic::now() + SEND;
             self.state.flush(ends);
             // If the process ends before it has read the answers, a server may drop the commands that it has not read yet. A task

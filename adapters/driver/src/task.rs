@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The task reads even if a node does not accept its writes: otherwise, two sides that only write would block each other. Before
-//! it lets a command time out, it reads all input, but for at most [`TURNS`] turns. Renewals do not wait until all input is read.
+//! it lets a command time out, it reads all input, but in at most [`MOST_PASSES`] passes of its loop. Renewals do not wait for that.
 
 use core::future::Future;
 use core::mem;
@@ -35,24 +35,24 @@ use crate::target::Target;
 use crate::tls::Tls;
 use crate::watched::{Wakers, wake};
 
-/// The most turns in one poll. After them, the task handles timeouts even if input is left, and yields.
-const TURNS: usize = 16;
+/// The most passes in one poll. After them, the task handles timeouts even if input is left, and yields.
+const MOST_PASSES: usize = 16;
 
 /// The size of the buffer through which all sockets are read.
 const SCRATCH: usize = 16 * 1024;
 
-/// The most events in one turn, unless the task must [catch up](CATCH_UP). The task wakes their waiters before it takes
+/// The most events in one pass, unless the task must [catch up](CATCH_UP). The task wakes their waiters before it takes
 /// more events. That may cost a switch between threads, so small batches are slow: `quorlock-speed free` shows that on one node.
 const EVENTS: usize = 512;
 
-/// How long a busy task may put off renewals. After this time, it starts those that are due. It also takes all events in one turn,
+/// How long a busy task may put off renewals. After this time, it starts those that are due. It also takes all events in one pass,
 /// because the core returns its bytes only after its events.
 const CATCH_UP: Duration = Duration::from_millis(10);
 
-/// The task gathers no requests if its last turn is this long ago.
+/// The task gathers no requests if its last pass is this long ago.
 const LONG_PAUSE: Duration = Duration::from_millis(100);
 
-/// The client is quiet if a turn wakes at most this many callers. A handover wakes two.
+/// The client is quiet if a pass wakes at most this many callers. A handover wakes two.
 const FEW: usize = 2;
 
 /// The pause for a node that sends without end. Meanwhile, the runtime polls its sockets and timers, and runs other tasks.
@@ -84,21 +84,21 @@ pub(crate) struct Driver {
     /// The time of the last timer that fired. Everything that arrived before this time can be read now; see
     /// [`Runtime::timer`](crate::Runtime::timer).
     looked_at: Instant,
-    /// The time of the last turn.
-    turned_at: Instant,
-    /// Since when each turn has left events in the core.
+    /// The time of the last pass.
+    last_pass_at: Instant,
+    /// Since when each pass has left events in the core.
     behind_since: Option<Instant>,
     /// The report of the core, once it is closed.
     closed: Option<Closed>,
-    /// Empty between two turns; kept to reuse its memory.
+    /// Empty between two passes; kept to reuse its memory.
     effects: Effects,
     /// The task has yielded to other tasks, or is about to because it has woken callers. So the next poll need not yield again to
     /// gather requests.
     gathered: bool,
     /// The last results were for few callers, so there are no requests to gather.
     is_quiet: bool,
-    /// Counts the turns without a sleep. At [`TURNS`], the task handles timeouts even if input is left.
-    turns: usize,
+    /// Counts the passes without a sleep. At [`MOST_PASSES`], the task handles timeouts even if input is left.
+    passes: usize,
 }
 
 /// Work that the task does after it has released the mutex of the core.
@@ -144,18 +144,18 @@ impl Driver {
             deadline: None,
             is_acquiring: false,
             looked_at: Instant::ORIGIN,
-            turned_at: Instant::ORIGIN,
+            last_pass_at: Instant::ORIGIN,
             behind_since: None,
             closed: None,
             effects: Effects::default(),
             gathered: false,
             is_quiet: true,
-            turns: 0,
+            passes: 0,
         }
     }
 
-    /// One turn of the loop. `last` is true once in [`TURNS`] turns without a sleep. Returns true if the task may sleep now.
-    fn turn(&mut self, cx: &mut Context<'_>, last: bool) -> bool {
+    /// One pass of the loop. `last` is true once in [`MOST_PASSES`] passes without a sleep. Returns true if the task may sleep now.
+    fn pass(&mut self, cx: &mut Context<'_>, last: bool) -> bool {
         let client = Arc::clone(&self.client);
         let mut connections = client.connections();
         let now = client.runtime.now();
@@ -174,16 +174,16 @@ impl Driver {
             connection.send(cx);
             unfinished |= was_full && connection.takes_output();
         }
-        unfinished |= !connections.iter().all(Transport::is_read);
-        let rests = connections.iter().any(Transport::rests);
+        unfinished |= !connections.iter().all(Transport::is_drained);
+        let is_at_read_limit = connections.iter().any(Transport::has_reached_read_limit);
         drop(connections);
         self.gathered = effects.callers() > 0;
-        self.tell(&mut effects, now);
+        self.wake_and_log(&mut effects, now);
         self.effects = effects;
-        self.turned_at = now;
+        self.last_pass_at = now;
         // a node that has sent results for many callers needs no pause
-        unfinished |= rests && self.gathered;
-        !unfinished && self.closed.is_none() && self.sleep(cx, rests).is_pending()
+        unfinished |= is_at_read_limit && self.gathered;
+        !unfinished && self.closed.is_none() && self.sleep(cx, is_at_read_limit).is_pending()
     }
 
     /// Passes everything that has happened to the core, and collects its output. Nothing else in this task calls the core.
@@ -202,9 +202,9 @@ impl Driver {
         for connection in &mut *connections {
             connection.report_to(&mut shared.core, now);
         }
-        let read = connections.iter().all(Transport::is_read);
+        let read = connections.iter().all(Transport::is_drained);
         // While the core has events or commands, `poll_timeout` returns `now`, which hides the real timeout. So also use the
-        // deadline of the last turn, unless that turn has left events: then the deadline is out of date.
+        // deadline of the last pass, unless that pass has left events: then the deadline is out of date.
         let deadline = self.deadline.filter(|_| self.behind_since.is_none());
         let is_looked_at = |at| deadline.map_or(at, |it| it.min(at)) <= self.looked_at;
         // Timeouts must also count if a node sends without end.
@@ -310,7 +310,7 @@ impl Driver {
     }
 
     /// Wakes tasks and writes to the log. Both run foreign code, so no mutex is held.
-    fn tell(&mut self, effects: &mut Effects, now: Instant) {
+    fn wake_and_log(&mut self, effects: &mut Effects, now: Instant) {
         wake(&mut effects.wakers);
         effects.granted.append(&mut effects.released);
         self.client.relay.start(&mut effects.granted, now);
@@ -332,7 +332,7 @@ impl Driver {
         effects.events.shrink_to(EVENTS);
     }
 
-    /// Makes the next turn read from every socket.
+    /// Makes the next pass read from every socket.
     fn wake_connections(&self) {
         self.client
             .connections()
@@ -341,7 +341,7 @@ impl Driver {
     }
 
     /// Waits for the deadline of the core or the relay, or for the end of a node's pause. Ready if the loop must go on at once.
-    fn sleep(&mut self, cx: &mut Context<'_>, rests: bool) -> Poll<()> {
+    fn sleep(&mut self, cx: &mut Context<'_>, is_at_read_limit: bool) -> Poll<()> {
         let now = self.client.now();
         if let Some(thread) = &mut self.timer_thread
             && self.is_acquiring
@@ -351,7 +351,7 @@ impl Driver {
         {
             thread.wake_at(self.client.clock.deadline(at), cx.waker());
         }
-        let rested = rests.then(|| now + REST);
+        let rested = is_at_read_limit.then(|| now + REST);
         let deadlines = [self.deadline, rested, self.client.relay.deadline()];
         match deadlines.into_iter().flatten().min() {
             None => Poll::Pending,
@@ -367,7 +367,7 @@ impl Driver {
             return Poll::Pending;
         };
         self.alarm_at.take_if(|(set, _)| due < *set);
-        // The timer is due, but its deadline was postponed. Letting it fire would cost a poll of the sockets and another turn.
+        // The timer is due, but its deadline was postponed. Letting it fire would cost a poll of the sockets and another pass.
         self.alarm_at.take_if(|(_, set)| *set <= now && now < at);
         let (due, at) = *self.alarm_at.get_or_insert((due, at));
         ready!(self.alarm.poll(cx, &*self.client.runtime, due));
@@ -390,7 +390,7 @@ impl Future for Driver {
             .get_or_init(|| thread::current().id());
         // Other tasks may be about to make requests. If they run first, one write to each node carries all of them.
         // After a long pause, this task does not yield: the others have had their time, and its next poll may come just as late.
-        if !this.gathered && !this.is_quiet && this.client.now() < this.turned_at + LONG_PAUSE {
+        if !this.gathered && !this.is_quiet && this.client.now() < this.last_pass_at + LONG_PAUSE {
             this.gathered = true;
             cx.waker().wake_by_ref();
             return Poll::Pending;
@@ -398,12 +398,12 @@ impl Future for Driver {
         // The waker is stored before the task looks for work, so that no request is missed.
         this.client.inbox.set_waker(Some(cx.waker().clone()));
         this.wake_connections();
-        for _ in 0..TURNS {
-            this.turns += 1;
-            let last = this.turns >= TURNS;
-            let sleeps = this.turn(cx, last);
+        for _ in 0..MOST_PASSES {
+            this.passes += 1;
+            let last = this.passes >= MOST_PASSES;
+            let sleeps = this.pass(cx, last);
             if last || sleeps {
-                this.turns = 0;
+                this.passes = 0;
             }
             if let Some(report) = this.closed {
                 this.client.end(report);

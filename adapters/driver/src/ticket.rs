@@ -141,7 +141,8 @@ impl Guard {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let (ttl, left) = (self.ttl(), self.remaining());
         // the guard is dropped afterwards, but has nothing to release
-        self.give_away().map_err(|_unknown| DetachError::Lost)?;
+        self.detach_in_core()
+            .map_err(|_unknown| DetachError::Lost)?;
         let ends = (now.unwrap_or_default() + left).as_millis();
         Ok(Ticket {
             key: self.key().clone(),
