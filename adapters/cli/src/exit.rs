@@ -19,7 +19,7 @@ pub(crate) struct Exit {
 }
 
 /// If one of these signals kills the command, `quorlock` kills itself with it too. They ask a process to end.
-const PASSED_ON: [Signal; 3] = [Signal::HUP, Signal::INT, Signal::TERM];
+const RERAISED: [Signal; 3] = [Signal::HUP, Signal::INT, Signal::TERM];
 
 /// An error that ends `quorlock` with an exit status of its own.
 #[derive(Clone, Debug)]
@@ -81,11 +81,11 @@ impl Exit {
         }
     }
 
-    /// The status for the end of `main`. After a signal in [`PASSED_ON`], this kills the process with that signal instead, because an
+    /// The status for the end of `main`. After a signal in [`RERAISED`], this kills the process with that signal instead, because an
     /// exit status would not do. After Ctrl-C, bash ends a script only if `SIGINT` has killed the current command. And systemd counts
     /// a service that `SIGTERM` has killed as stopped, but one that exits with 143 as failed.
     pub(crate) fn end(self) -> ExitCode {
-        let signals = PASSED_ON.map(Signal::as_raw);
+        let signals = RERAISED.map(Signal::as_raw);
         // such a signal can't end the first process of a container
         if let Some(signal) = self.signal.filter(|it| signals.contains(it))
             && std::process::id() != 1

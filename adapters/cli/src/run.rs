@@ -21,7 +21,7 @@ use crate::exit::{Exit, Failed};
 use crate::nodes::{self, NodeGroup, Secrets};
 use crate::report::{self, Report, start_log, unix_millis};
 use crate::seeds;
-use crate::signals::{Signals, keep_from_new_threads};
+use crate::signals::{Signals, with_caught_signals_blocked};
 use crate::supervise::{Ended, Supervisor};
 
 /// How long `quorlock` waits for all nodes to confirm a release, or twice `--replica-timeout` if that is longer.
@@ -61,7 +61,8 @@ pub(crate) fn run(args: &RunArgs) -> Result<Exit, Failed> {
     };
     let signals =
         Signals::start().map_err(|error| Failed::system("signals can't be caught", error))?;
-    let report = keep_from_new_threads(|| Report::start(std::io::stderr(), args.json, args.quiet))?;
+    let report =
+        with_caught_signals_blocked(|| Report::start(std::io::stderr(), args.json, args.quiet))?;
     let ran = secrets.and_then(|secrets| start(args, &secrets, signals, &report));
     let exit = ran.unwrap_or_else(|failed| {
         report.say(&report::failed(&failed));
@@ -129,7 +130,7 @@ fn start(
     let groups = match args.embedded {
         Some(count) => {
             let replicas = args.votes.replicas.replicas.unwrap_or(0);
-            let group = keep_from_new_threads(|| nodes::embedded(count, replicas))?;
+            let group = with_caught_signals_blocked(|| nodes::embedded(count, replicas))?;
             let keys = locked.iter().cloned().collect();
             vec![NodeGroup { keys, ..group }]
         }
@@ -176,7 +177,7 @@ async fn session(
         checked = check_seeds(args, secrets, &groups) => checked?,
     }
     // the clients start only after `check_seeds` has closed its connections, because a server may have room for only one more
-    let clients = keep_from_new_threads(|| Clients::start(args, secrets, groups, report))?;
+    let clients = with_caught_signals_blocked(|| Clients::start(args, secrets, groups, report))?;
     let job = job(args, &clients);
     // If the client ends while a `WAIT` blocks its connection, the server drops the later commands. Two `WAIT`s may come before a
     // release, so wait for both.
@@ -184,8 +185,8 @@ async fn session(
     let patience = replication.map_or(CLOSE, |it| CLOSE.max(it.longest_delay()));
     let acquiring = acquire(args, keys, &clients, job.as_ref(), &mut supervisor, report);
     let guard = match acquiring.await {
-        Ok(Granted::Lock(guard)) => guard,
-        Ok(Granted::DoneElsewhere(again_in)) => {
+        Ok(AcquireOutcome::Lock(guard)) => guard,
+        Ok(AcquireOutcome::DoneElsewhere(again_in)) => {
             let is_too_long = args.done_for().is_some_and(|span| again_in > 2 * span);
             report.say(&report::done_elsewhere(keys, again_in, is_too_long));
             clients.close(patience, KEY_STAYS).await;
@@ -280,7 +281,7 @@ async fn check_seeds(
         let check = seeds::check(&args.nodes, secrets, &urls, limit, SILENT_SEED);
         let mut check = pin!(check);
         // drops the warnings, because the client reports the nodes that it needs and can't use
-        poll_fn(|cx| keep_from_new_threads(|| check.as_mut().poll(cx))).await?;
+        poll_fn(|cx| with_caught_signals_blocked(|| check.as_mut().poll(cx))).await?;
     }
     Ok(())
 }
@@ -297,7 +298,7 @@ fn job(args: &RunArgs, clients: &Clients) -> Option<quorlock_tokio::Job> {
 }
 
 /// The result of [`acquire`].
-enum Granted {
+enum AcquireOutcome {
     /// The job is done. It may run again after this time.
     DoneElsewhere(Duration),
     Lock(MultiGuard),
@@ -314,13 +315,13 @@ async fn acquire(
     job: Option<&quorlock_tokio::Job>,
     supervisor: &mut Supervisor,
     report: &Report,
-) -> Result<Granted, Failed> {
+) -> Result<AcquireOutcome, Failed> {
     let (ttl, patience) = (args.ttl(), args.wait());
-    let one = |guard| Granted::Lock(MultiGuard::one(guard));
+    let one = |guard| AcquireOutcome::Lock(MultiGuard::one(guard));
     let granted = async {
         if let Some(job) = job {
             return Ok(match job.acquire_within(patience).await? {
-                JobTurn::DoneElsewhere(again_in) => Granted::DoneElsewhere(again_in),
+                JobTurn::DoneElsewhere(again_in) => AcquireOutcome::DoneElsewhere(again_in),
                 JobTurn::Mine(guard) => one(guard),
             });
         }
@@ -340,7 +341,10 @@ async fn acquire(
             return permits.acquire_within(patience).await.map(one);
         }
         let request = clients.request().ttl(ttl);
-        request.acquire_within(patience).await.map(Granted::Lock)
+        request
+            .acquire_within(patience)
+            .await
+            .map(AcquireOutcome::Lock)
     };
     tokio::select! {
         biased;

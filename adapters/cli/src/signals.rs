@@ -44,7 +44,7 @@ impl Signals {
     /// process always catches `SIGCHLD`, to learn that a child has ended. And a child does not inherit an ignored `SIGPIPE`.
     ///
     /// Call this before the process starts a thread. Otherwise that thread may lose a signal. Start later threads within
-    /// [`keep_from_new_threads`].
+    /// [`with_caught_signals_blocked`].
     ///
     /// # Errors
     /// The process has no file descriptor left.
@@ -115,7 +115,7 @@ pub(crate) fn blocked_during<T>(work: impl FnOnce() -> T) -> T {
 ///
 /// So only the main thread takes a signal, and the handler has run before that thread goes on. Another thread could take a signal
 /// and then have to wait for a processor, while the main thread finds no signal and starts the command.
-pub(crate) fn keep_from_new_threads<T>(work: impl FnOnce() -> T) -> T {
+pub(crate) fn with_caught_signals_blocked<T>(work: impl FnOnce() -> T) -> T {
     with_blocked(caught().collect(), work)
 }
 

@@ -23,7 +23,7 @@ use tokio::net::UnixStream;
 use crate::args::RunArgs;
 use crate::deadline::{Deadline, DeadlineRule, Moment};
 use crate::exit::{Exit, Failed};
-use crate::keeper::{Assignment, Ending, FromKeeper, JobEnded, Keeper, ToKeeper, own_group};
+use crate::keeper::{Assignment, CommandEnded, Ending, FromKeeper, Keeper, ToKeeper, own_group};
 use crate::report::{self, Line, Report};
 use crate::signals::{Signals, blocked_during, unblocked};
 
@@ -106,7 +106,7 @@ impl Supervisor {
         // If the lock is lost already, the keeper gets a deadline that is over, and does not start the command.
         let now = Moment::now();
         let told = deadline(guard, rule).unwrap_or(rule.lost(now, now));
-        let job = Assignment {
+        let assignment = Assignment {
             command: args.command.clone(),
             variables,
             unblocked: unblocked(),
@@ -115,7 +115,7 @@ impl Supervisor {
             deadline: told,
         };
         let terminal = SavedTerminal::read();
-        self.keeper.tell(&ToKeeper::Start(job)).await;
+        self.keeper.tell(&ToKeeper::Start(assignment)).await;
         let (kill, has_killed) = (self.keeper.killer(), Cell::new(false));
         // `follow` blocks if the keeper does not run and its socket is full, so `kill_if_late` is a separate future
         let ended = tokio::select! {
@@ -172,7 +172,7 @@ impl Supervisor {
                         let exit = Exit::of_exec_error(&error);
                         return Err(Failed::new(exit, format_args!("{}: {error}", program.display())));
                     }
-                    Some(FromKeeper::OutOfPatience(after)) => report.say(&report::killed(after)),
+                    Some(FromKeeper::KilledAfter(after)) => report.say(&report::killed(after)),
                     Some(FromKeeper::Ready) => {
                         // the event loop may not have reported these yet
                         let signals = self.signals.take().collect();
@@ -328,7 +328,7 @@ fn drain(came: &UnixStream) {
     while came.try_read(&mut [0; 64]).is_ok_and(|length| length > 0) {}
 }
 
-fn lost_while(ended: JobEnded, guard: &MultiGuard, lost: Option<Part<Lost>>) -> Option<Line> {
+fn lost_while(ended: CommandEnded, guard: &MultiGuard, lost: Option<Part<Lost>>) -> Option<Line> {
     // this process may have been stopped since then, and the lease may have ended meanwhile
     let ago = Moment::now().since(ended.at);
     let now = Instant::now();

@@ -55,7 +55,7 @@ pub(crate) struct Assignment {
 pub(crate) enum FromKeeper {
     /// The command has ended, and so have its other processes, unless `--background leave` lets them run. Always the last
     /// message.
-    Ended(JobEnded),
+    Ended(CommandEnded),
     /// The keeper gives up, because of this system error. Always the last message.
     Failed(i32),
     /// The command has ended, but some of its processes are still running.
@@ -66,7 +66,7 @@ pub(crate) enum FromKeeper {
     /// The command can't be started, because of this system error. Always the last message.
     NotStarted(i32),
     /// Processes were still running this long after `SIGTERM`, and the keeper has killed them.
-    OutOfPatience(Duration),
+    KilledAfter(Duration),
     /// The starter of the command waits for [`ToKeeper::Go`]. If Ctrl-Z has stopped `quorlock`, that answer comes only after `fg`.
     Ready,
     /// This process belongs to another user and can't be killed.
@@ -74,7 +74,7 @@ pub(crate) enum FromKeeper {
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(crate) struct JobEnded {
+pub(crate) struct CommandEnded {
     /// The status of the command, as `wait` returns it.
     pub(crate) status: i32,
     /// False if the starter has ended before the keeper let it run the command.

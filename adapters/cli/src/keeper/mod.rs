@@ -41,7 +41,7 @@ use crate::exit::{Exit, Failed, is_shortage};
 use crate::report::{self, Report};
 use crate::signals::blocked_during;
 
-pub(crate) use link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper};
+pub(crate) use link::{Assignment, CommandEnded, Ending, FromKeeper, ToKeeper};
 pub(crate) use tree::own_group;
 
 /// The first argument of a keeper. In a terminal, the second one is the process group of the job.

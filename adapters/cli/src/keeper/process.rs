@@ -14,7 +14,7 @@ use rustix::process::{
     Pid, Signal, WaitOptions, WaitStatus, getppid, kill_process, setpriority_process, setsid, wait,
 };
 
-use super::link::{Assignment, Ending, FromKeeper, JobEnded, ToKeeper, line, receive_stdin};
+use super::link::{Assignment, CommandEnded, Ending, FromKeeper, ToKeeper, line, receive_stdin};
 use super::tree::{
     ADOPTS, CommandState, ProcessTree, descendants, error_number, is_for_all_steps, is_stopped,
     own_group, threads,
@@ -63,12 +63,12 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let stdin = receive_stdin(&socket)?;
     let mut orders = BufReader::new(socket);
-    let Some(ToKeeper::Start(job)) = first_order(&mut orders) else {
+    let Some(ToKeeper::Start(assignment)) = first_order(&mut orders) else {
         // `quorlock` has not acquired the lock
         return Ok(());
     };
-    unblock(job.unblocked.iter().copied())?;
-    let (tree, witness) = match start_children(&job, terminal_job) {
+    unblock(assignment.unblocked.iter().copied())?;
+    let (tree, witness) = match start_children(&assignment, terminal_job) {
         Ok(children) => children,
         Err(error) => {
             // the starter has the arguments and the variables of the command
@@ -98,9 +98,9 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
         rustix::stdio::dup2_stderr(&nothing)?;
     }
     let mut keeper = Supervision {
-        deadline: job.deadline,
-        background: job.background,
-        kill_after: job.kill_after,
+        deadline: assignment.deadline,
+        background: assignment.background,
+        kill_after: assignment.kill_after,
         tree,
         stdin: Some(stdin),
         announce: None,
@@ -109,7 +109,7 @@ pub(super) fn run(terminal_job: Option<Pid>) -> io::Result<()> {
         order: Vec::new(),
         signals,
         got: BTreeMap::new(),
-        terminated: Vec::new(),
+        got_sigterm: Vec::new(),
         expects_term: false,
         witness,
         counted: false,
@@ -139,10 +139,10 @@ fn raise_priority() {
 /// The witness must not start before the lock is granted. If the shell dies while a stopped `quorlock` still waits, the kernel ends
 /// the job only if its group is orphaned. A witness prevents that, because its parent is in another group of the session.
 fn start_children(
-    job: &Assignment,
+    assignment: &Assignment,
     terminal_job: Option<Pid>,
 ) -> io::Result<(ProcessTree, Option<Witness>)> {
-    let tree = ProcessTree::start(job, terminal_job)?;
+    let tree = ProcessTree::start(assignment, terminal_job)?;
     // otherwise Ctrl-Z could stop the witness before `exec`
     let witness = blocked_during(|| terminal_job.map(Witness::start).transpose())?;
     Ok((tree, witness))
@@ -199,7 +199,7 @@ struct Supervision {
     /// When this process itself last received each signal.
     got: BTreeMap<i32, Moment>,
     /// The processes that have already got a `SIGTERM` from outside, directly or through the keeper.
-    terminated: Vec<Pid>,
+    got_sigterm: Vec<Pid>,
     /// The job has got `SIGTERM`, and `quorlock` has not reported that yet.
     expects_term: bool,
     witness: Option<Witness>,
@@ -239,7 +239,7 @@ impl Supervision {
                 self.got.insert(signal.as_raw(), now);
                 if signal == Signal::TERM {
                     // a service manager signals all processes
-                    self.terminated = descendants();
+                    self.got_sigterm = descendants();
                 }
             }
             if self.quorlock.is_some() {
@@ -257,7 +257,7 @@ impl Supervision {
         let CommandState::Ended(status) = self.tree.state else {
             return Err(Errno::CHILD.into());
         };
-        let ended = FromKeeper::Ended(JobEnded {
+        let ended = FromKeeper::Ended(CommandEnded {
             status: status.as_raw(),
             was_started: self.was_started(),
             ending: self.ending,
@@ -305,7 +305,7 @@ impl Supervision {
             return Ok(true);
         }
         self.tree.look_at_group();
-        let left = self.left_running();
+        let left = self.command_processes();
         if left.is_empty() {
             // the witness is the last child; its end wakes the keeper again
             self.dismiss_witness();
@@ -344,10 +344,10 @@ impl Supervision {
         if status.signaled() {
             // a signal that kills a script must also end its steps
             let is_term = status.terminating_signal() == Some(Signal::TERM.as_raw());
-            if is_term && self.terminated.is_empty() {
+            if is_term && self.got_sigterm.is_empty() {
                 self.ask_who_got_term();
             }
-            let spared = self.terminated.iter().filter(|_| is_term).copied();
+            let spared = self.got_sigterm.iter().filter(|_| is_term).copied();
             // many programs skip their cleanup if they get a second signal
             self.end(self.kill_after, &spared.collect::<Vec<_>>());
         } else {
@@ -366,7 +366,7 @@ impl Supervision {
             && let Some(witness) = &mut self.witness
             && witness.has_got(Signal::TERM)
         {
-            self.terminated = self.tree.steps();
+            self.got_sigterm = self.tree.steps();
             self.expects_term = true;
         }
     }
@@ -440,14 +440,14 @@ impl Supervision {
                     self.tell(&FromKeeper::Unkillable(pid.as_raw_pid()));
                 }
                 if let Some(since) = self.patient_since.take() {
-                    self.tell(&FromKeeper::OutOfPatience(now.since(since)));
+                    self.tell(&FromKeeper::KilledAfter(now.since(since)));
                 }
                 next = now.after(self.pause);
                 self.pause = (self.pause * 5 / 4).min(Duration::from_millis(100));
             }
         }
         if self.announce.take_if(|at| now >= *at).is_some() {
-            self.tell_left_running(&self.left_running());
+            self.tell_left_running(&self.command_processes());
         }
         self.announce.map_or(next, |at| next.min(at))
     }
@@ -503,7 +503,7 @@ impl Supervision {
             return;
         }
         if signal == Signal::TERM && !was_sent_to_all {
-            self.terminated = self.tree.steps();
+            self.got_sigterm = self.tree.steps();
         }
         if !was_sent_to_all {
             self.tree.signal_outside_job(signal);
@@ -524,14 +524,14 @@ impl Supervision {
     }
 
     /// All processes of the command.
-    fn left_running(&self) -> Vec<Pid> {
+    fn command_processes(&self) -> Vec<Pid> {
         let witness = self.witness_pid();
         let mut left = descendants();
         left.retain(|pid| Some(*pid) != witness);
         left
     }
 
-    /// Kills the witness. The keeper remembers its id until `wait` reports its end, so that `left_running` leaves it out.
+    /// Kills the witness. The keeper remembers its id until `wait` reports its end, so that `command_processes` leaves it out.
     fn dismiss_witness(&self) {
         self.witness.iter().for_each(Witness::dismiss);
     }

@@ -39,7 +39,7 @@ pub(super) struct ProcessTree {
     /// command has its own group.
     pub(super) terminal_job: Option<Pid>,
     /// The process group of `quorlock`. The keeper must remember it, because it gets another parent if `quorlock` dies.
-    shared: Option<Pid>,
+    quorlock_group: Option<Pid>,
     /// The command has ended, and its group was seen empty. Then its id may belong to another group.
     group_is_gone: bool,
     starter: UnixStream,
@@ -63,17 +63,17 @@ impl ProcessTree {
     ///
     /// # Errors
     /// The system has no process or file descriptor left, or the arguments and variables of the command are too long.
-    pub(super) fn start(job: &Assignment, terminal_job: Option<Pid>) -> io::Result<Self> {
+    pub(super) fn start(assignment: &Assignment, terminal_job: Option<Pid>) -> io::Result<Self> {
         let (starter, its) = UnixStream::pair()?;
         let mut command = helper(STARTER, "lock-starter")?;
-        command.args(&job.command).stdin(OwnedFd::from(its));
-        command.envs(job.variables.iter().cloned());
+        command.args(&assignment.command).stdin(OwnedFd::from(its));
+        command.envs(assignment.variables.iter().cloned());
         command.process_group(terminal_job.map_or(0, Pid::as_raw_pid));
         Ok(Self {
             command: Pid::from_child(&command.spawn()?),
             state: CommandState::Running,
             terminal_job,
-            shared: terminal_job.or_else(group_of_parent),
+            quorlock_group: terminal_job.or_else(group_of_parent),
             group_is_gone: false,
             starter,
             input_error: None,
@@ -179,7 +179,7 @@ impl ProcessTree {
             None if !(self.group_is_gone || finds_all() && self.command_has_ended()) => {
                 let _ = kill_process_group(self.command, signal);
             }
-            None => signal_with_groups(&descendants(), self.shared, signal),
+            None => signal_with_groups(&descendants(), self.quorlock_group, signal),
             Some(_) if !finds_all() => self.signal_command(signal),
             job => {
                 for pid in descendants_through(|child| Some(child) != witness) {
@@ -213,7 +213,7 @@ impl ProcessTree {
             let _ = kill_process_group(self.command, Signal::KILL);
         }
         self.signal_command(Signal::KILL);
-        kill_all(descendants(), self.shared)
+        kill_all(descendants(), self.quorlock_group)
     }
 }
 
@@ -268,8 +268,8 @@ pub(super) fn is_for_all_steps(signal: Signal) -> bool {
 }
 
 /// Signals each of these processes once. A signal to a whole group also reaches the processes that have started meanwhile.
-fn signal_with_groups(all: &[Pid], shared: Option<Pid>, signal: Signal) {
-    let groups = signal_groups(all, shared, signal);
+fn signal_with_groups(all: &[Pid], quorlock_group: Option<Pid>, signal: Signal) {
+    let groups = signal_groups(all, quorlock_group, signal);
     for &pid in all {
         if group_of(pid).is_none_or(|group| !groups.contains(&group.as_raw_pid())) {
             let _ = kill_process(pid, signal);
@@ -277,10 +277,10 @@ fn signal_with_groups(all: &[Pid], shared: Option<Pid>, signal: Signal) {
     }
 }
 
-/// Signals the groups of these processes, and returns these groups. Spares our own group, our parent's and the `shared` one: a step
+/// Signals the groups of these processes, and returns these groups. Spares our own group, our parent's and `quorlock_group`: a step
 /// may have joined them, but they also have `quorlock` or its caller.
-fn signal_groups(all: &[Pid], shared: Option<Pid>, signal: Signal) -> BTreeSet<RawPid> {
-    let left_alone = [own_group(), group_of_parent(), shared];
+fn signal_groups(all: &[Pid], quorlock_group: Option<Pid>, signal: Signal) -> BTreeSet<RawPid> {
+    let left_alone = [own_group(), group_of_parent(), quorlock_group];
     let groups: BTreeSet<RawPid> = all
         .iter()
         .filter_map(|pid| group_of(*pid))
@@ -293,11 +293,11 @@ fn signal_groups(all: &[Pid], shared: Option<Pid>, signal: Signal) -> BTreeSet<R
     groups
 }
 
-/// Kills these processes and their groups. The group `shared` also contains other processes, so it is not killed as a whole.
+/// Kills these processes and their groups. The group `quorlock_group` also contains other processes, so it is not killed as a whole.
 /// Returns a process that belongs to another user and can't be killed.
-pub(super) fn kill_all(all: Vec<Pid>, shared: Option<Pid>) -> Option<Pid> {
+pub(super) fn kill_all(all: Vec<Pid>, quorlock_group: Option<Pid>) -> Option<Pid> {
     // killing whole groups takes one call for each
-    signal_groups(&all, shared, Signal::KILL);
+    signal_groups(&all, quorlock_group, Signal::KILL);
     let mut unkillable = None;
     for pid in all {
         if kill_process(pid, Signal::KILL) == Err(Errno::PERM) {
