@@ -28,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// How long after the end of its job a host tries to read the mark.
 const OUTAGE: Duration = Duration::from_secs(10);
 
-/// The pause before it tries that again.
+/// The pause before it tries that again. Also how long a host asks for the lock again if its first try has got no result.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A mark that is written late lasts up to this long, even beyond its planned end; see [`Guard::finish`].
@@ -391,9 +391,8 @@ impl Job {
         if let Some(tried) = self.within(patience.min(span), once).await {
             return tried;
         }
-        // try again briefly, to get an error that names the silent nodes
-        let request = self.request.clone();
-        request.acquire_within(Duration::from_millis(1)).await
+        // try again briefly, to get an error that names the silent nodes; the others need time to answer
+        self.request.clone().acquire_within(PAUSE).await
     }
 
     /// The result of `work`; `None` if it takes longer than `span`.

@@ -2016,6 +2016,18 @@ fn a_host_that_gives_up_says_why() {
     assert_matches!(error, AcquireError::Closed, "{error}");
 }
 
+/// The time is over after the first try and the first look for the mark.
+#[test]
+fn a_host_that_gives_up_soon_does_not_blame_a_healthy_node() {
+    let world = Hosts::new(3, 0);
+    let [client] = connected(&world);
+    (0..2).for_each(|node| world.freeze(node, INTERVAL));
+    let job = client.job("job").every(INTERVAL);
+    let turn = world.run(async move { job.acquire_within(SECOND * 2).await });
+    let error = turn.unwrap_err();
+    assert_eq!(error.refusal().unwrap().problems.len(), 2, "{error}");
+}
+
 /// A host waits on a node where it can't get the lock, and which shows no mark. After `span`, its connection breaks. If `is_replaced`,
 /// the address then leads to another server, as it does when a host learns of a failover. The lock is free afterwards.
 fn turn_after_new_connection(span: Duration, is_replaced: bool) -> Result<JobTurn, AcquireError> {
