@@ -52,7 +52,7 @@ const VISIT: Duration = Duration::from_secs(4);
 /// Without a limit, the tries of a few thousand callers would keep the nodes so busy that permits hardly change hands.
 const SEARCHERS: usize = 16;
 
-/// A full client refuses a try at once. The search pauses after this many such tries, so that it does not block its thread.
+/// A full or closed client refuses a try at once. The search pauses after this many such tries, so that it does not block its thread.
 const MOST_WITHOUT_PAUSE: usize = 256;
 
 /// Each permit takes about 200 bytes, so `u32::MAX` of them would end the process.
@@ -216,7 +216,9 @@ impl Semaphore {
             waits_for.store(permits.len() - others.len(), Ordering::Relaxed);
             match select(waiting, select(search.as_mut(), &mut step)).await {
                 Either::Left((((decided, permit), _, mut still), _)) => {
-                    if matches!(decided, Err(AcquireError::Closed)) {
+                    let is_still_full = |it| is_full(it) && skipped.len() == MOST;
+                    if matches!(&decided, Err(it) if *it == AcquireError::Closed || is_still_full(it))
+                    {
                         gone.push(permit.client());
                     }
                     if decided.is_err() && !left().is_zero() {
@@ -297,7 +299,7 @@ const fn is_full(error: &AcquireError) -> bool {
 /// Tries permits again and again, until one is free. Leaves out the first ones, for which the caller waits.
 async fn search(permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
     let mut tries = Tries::new(permits);
-    let mut refused_as_full = 0;
+    let mut refused_at_once = 0;
     for tried in 0.. {
         let first = waits_for.load(Ordering::Relaxed);
         tries.waiting.retain(|(number, _)| *number >= first);
@@ -309,15 +311,15 @@ async fn search(permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
             let start = permits.first().copied().map_or(0, random) % tries.waiting.len().max(1);
             tries.waiting.rotate_left(start);
         }
-        if tried >= permits.len() || refused_as_full == MOST_WITHOUT_PAUSE {
-            refused_as_full = 0;
+        if tried >= permits.len() || refused_at_once == MOST_WITHOUT_PAUSE {
+            refused_at_once = 0;
             let count = u32::try_from(permits.len() - first).unwrap_or(u32::MAX);
             sleep(permits, (SWEEP / count.max(1)).clamp(SHORTEST_PAUSE, PAUSE)).await;
         }
         match tries.next(permits, PAUSE).await {
             Some((_, Ok(guard))) => return guard,
             Some((permit, Err(error))) => {
-                refused_as_full += usize::from(is_full(&error));
+                refused_at_once += usize::from(error.is_final());
                 tries.waiting.push_back(permit);
             }
             None => {}
@@ -380,6 +382,10 @@ async fn first_free(permits: &[&Request]) -> Result<Guard, AcquireError> {
                     // each other permit on these nodes would wait for the same replicas
                     let nodes = nodes_of(permit);
                     tries.waiting.retain(|(_, it)| nodes_of(it) != nodes);
+                } else if is_full(&error) || error == AcquireError::Closed {
+                    // this client would refuse each other permit at once, and block the thread meanwhile
+                    let client = permit.client();
+                    tries.waiting.retain(|(_, it)| it.client() != client);
                 }
                 last = max_by_key(last, error, rank);
             }

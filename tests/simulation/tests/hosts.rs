@@ -3365,6 +3365,46 @@ fn a_full_client_is_not_asked_for_all_permits_in_one_poll() {
     );
 }
 
+/// The client is full or closed before the call, so no request ever yields.
+#[test]
+fn a_caller_does_not_ask_a_full_or_closed_client_for_each_permit() {
+    for (patience, closes) in [(0, false), (0, true), (5, false)] {
+        let world = Hosts::new(1, 0);
+        let client = client_with_one_lock(&world, "127.0.0.1:1");
+        let _own = world.run(client.lock("x").acquire()).unwrap();
+        let permits = Semaphore::new(&client, "gpu", 1_000);
+        world.run(async move {
+            if closes {
+                client.close(SECOND).await;
+            }
+            let error = permits.acquire_within(SECOND * patience).await.unwrap_err();
+            assert!(error.is_final(), "{error}");
+            let requests = client.metrics().failed;
+            assert!(requests < 20, "{patience} s, {closes}: {requests}");
+        });
+    }
+}
+
+/// The caller waits for the only permit of the open client, and searches among the others.
+#[test]
+fn the_search_does_not_ask_a_closed_client_for_all_permits_in_one_poll() {
+    let world = Hosts::new(2, 0);
+    let [open, closed] = client_for_each_node(&world);
+    let _held = world.run(open.lock("x").acquire()).unwrap();
+    let others = permit_keys(b"gpu", 600).map(|key| closed.lock(key));
+    let permits = Semaphore::over(others.chain([open.lock("x")]));
+    world.run(async move {
+        closed.close(SECOND).await;
+        // each caller begins with the next permit, so one of them begins with that of the open client
+        for _ in 0..=600 {
+            let before = closed.metrics().failed;
+            permits.acquire_within(SECOND / 100).await.unwrap_err();
+            let requests = closed.metrics().failed - before;
+            assert!(requests < 300, "{requests}");
+        }
+    });
+}
+
 /// The waiter begins with a random permit. Only the last one belongs to a client with room.
 #[test]
 fn a_full_client_does_not_keep_a_waiter_from_the_permit_of_another() {
