@@ -125,7 +125,8 @@ impl MultiGuard {
         parts.flat_map(|guard| guard.keys().iter().map(|key| (key, guard.token())))
     }
 
-    /// The parts, in the order of the request.
+    /// The parts, in the order in which [`MultiRequest::new`](crate::MultiRequest::new) has got them. For a list of keys, that is
+    /// the order of their shards and hash slots, and not that of the list.
     #[must_use]
     pub fn parts(&self) -> &[Guard] {
         &self.parts
@@ -215,7 +216,7 @@ pub struct MultiRelease {
     pub verdict: Verdict<Instant>,
     /// The first part that was lost; see [`Release::lost`].
     pub lost: Option<Part<Lost>>,
-    /// The result of each part, in the order of the request.
+    /// The result of each part, in the order of [`MultiGuard::parts`].
     pub parts: Vec<Part<Release>>,
 }
 
