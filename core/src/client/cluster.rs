@@ -66,6 +66,9 @@ impl CoreClient {
         let dropped = dropped.iter().find(|it| it.endpoint == endpoint);
         let node = cx.nodes.add(cx.now, dropped.map(|it| &it.entry))?;
         let mut link = Link::new(config, Some(endpoint), &self.config);
+        if let Some(credentials) = self.cluster.credentials.clone() {
+            link.set_credentials(credentials);
+        }
         if let Some(dropped) = dropped {
             link.session.identities.clone_from(&dropped.connections);
         }

@@ -304,7 +304,7 @@ impl CoreClient {
     /// them as well. If credentials expire, call this before they do. If the server refuses the new ones, the client closes the
     /// connection, and connects again after a pause. New credentials shorten the long pause after a refusal, and requests then wait
     /// for the next connection instead of failing at once. But if the client is already connecting again, requests fail until that
-    /// handshake ends.
+    /// handshake ends. In a cluster, nodes that the client finds later get the credentials of the last call.
     ///
     /// The client and the server may learn a new password at different times. So after this call, requests go on waiting if the
     /// node refuses a password within 30 s after the end of its last working connection.
@@ -313,9 +313,10 @@ impl CoreClient {
         let Some(link) = self.links.get_mut(node.index()) else {
             return;
         };
-        link.session.set_credentials(credentials);
-        link.has_new_credentials = true;
-        link.needs_login = link.phase == LinkPhase::Handshake;
+        if self.config.cluster.is_some() {
+            self.cluster.credentials = Some(credentials.clone());
+        }
+        link.set_credentials(credentials);
         let is_refused = self.locks.problem(node).is_some_and(|it| it.is_permanent());
         if link.session.is_ready() {
             link.log_in(now);

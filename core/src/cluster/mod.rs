@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use endpoint::Endpoint;
 use slots_reply::SlotsReply;
 
-use crate::config::Config;
+use crate::config::{Config, Credentials};
 use crate::connection::handshake::Identity;
 use crate::nodes::NodeEntry;
 use crate::nodes::id::{MAX_NODES, NodeId, NodeSet};
@@ -55,6 +55,8 @@ pub(crate) struct Cluster {
     pub(crate) fallback_seeds: NodeSet,
     /// The last nodes that the client has dropped, the newest first.
     pub(crate) dropped: VecDeque<DroppedNode>,
+    /// The credentials that the caller has set last, for any node. New nodes get them.
+    pub(crate) credentials: Option<Credentials>,
 }
 
 /// A node that the client has dropped. A later map may name it again. The client must then end the old connection, and remember

@@ -11,7 +11,7 @@ use quorlock_resp::encode;
 
 use super::Session;
 use crate::cluster::endpoint::Endpoint;
-use crate::config::{Config, NodeConfig, Timing};
+use crate::config::{Config, Credentials, NodeConfig, Timing};
 use crate::nodes::id::Conn;
 use crate::time::Instant;
 use crate::token::Fencing;
@@ -80,9 +80,9 @@ pub(crate) struct Link {
     pub(crate) check_at: Instant,
     pub(crate) deferred: Deferred,
     /// Whether credentials were set while the handshake was pending. The client logs in with them after it.
-    pub(crate) needs_login: bool,
+    needs_login: bool,
     /// Whether the caller has set credentials since the start. Then it may set others soon.
-    pub(crate) has_new_credentials: bool,
+    has_new_credentials: bool,
     /// The end of the last connection that completed its handshake. A new node of a cluster inherits it from the others.
     pub(crate) worked_until: Option<Instant>,
     /// The deadline of the present attempt to connect, with its handshake.
@@ -184,6 +184,13 @@ impl Link {
             failures: 0,
             ready_since: Instant::NEVER,
         }
+    }
+
+    /// Sets the credentials for the next login.
+    pub(crate) fn set_credentials(&mut self, credentials: Credentials) {
+        self.session.set_credentials(credentials);
+        self.has_new_credentials = true;
+        self.needs_login = self.phase == LinkPhase::Handshake;
     }
 
     /// Sends `AUTH` with the credentials that were set last.

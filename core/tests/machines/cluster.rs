@@ -1622,6 +1622,20 @@ fn a_waiter_outlasts_a_failover_while_the_password_changes() {
     }
 }
 
+/// The operator may have removed the password of the configuration long ago.
+#[test]
+fn a_new_primary_gets_the_latest_credentials() {
+    let mut world = World::halves();
+    let (username, password) = (None, "changed".into());
+    let (node, client) = (world.conn("b").node(), &mut world.client);
+    client.set_credentials(world.now, node, Credentials { username, password });
+    world.break_off("b");
+    tell(&mut world, 1_200, "c");
+    let conn = world.conn("c");
+    world.client.handle_connected(world.now, conn);
+    assert!(world.sent("c").contains("changed"));
+}
+
 /// The primary is frozen, so its connection stays open. The renewal is due at 4.3 s.
 #[test]
 fn a_holder_leaves_a_frozen_primary_soon_after_its_renewal_is_overdue() {
