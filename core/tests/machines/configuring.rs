@@ -3,8 +3,8 @@
 use core::time::Duration;
 
 use quorlock_core::{
-    Backoff, ClusterConfig, Config, ConfigError, Credentials, Endpoint, Fairness, Limits,
-    MAX_NODES, NodeConfig, Quorum,
+    Backoff, ClusterConfig, Config, ConfigError, Credentials, Endpoint, Fairness, Fencing, Limits,
+    MAX_NODES, NodeConfig, Quorum, Ttl,
     commands::RunId,
     event::{NodeVerdict, Warning},
 };
@@ -60,6 +60,29 @@ fn a_timeout_of_zero_is_refused() {
     round.timing.round_timeout = Duration::ZERO;
     for config in [connect, round] {
         assert_eq!(config.votes_needed(), Err(ConfigError::ZeroTimeout));
+    }
+}
+
+/// A server refuses such a name in each handshake, with an error that looks temporary.
+#[test]
+fn a_client_name_that_servers_refuse_is_refused() {
+    for name in ["my app", "caf\u{e9}", "a\n"].map(String::from) {
+        let mut config = config(3);
+        config.nodes[2].client_name = Some(name.clone());
+        assert_eq!(config.votes_needed(), Err(ConfigError::ClientName { name }));
+    }
+}
+
+#[test]
+fn fencing_needs_a_longest_lease_of_10_ms() {
+    for (fencing, millis, expected) in [
+        (Fencing::On, 9, Err(ConfigError::MaxTtlTooShort)),
+        (Fencing::On, 10, Ok(1)),
+        (Fencing::Off, 9, Ok(1)),
+    ] {
+        let mut config = config(1);
+        (config.fencing, config.max_ttl) = (fencing, Ttl::from_millis(millis));
+        assert_eq!(config.votes_needed(), expected);
     }
 }
 
