@@ -169,15 +169,20 @@ impl Transport {
         let shared = Arc::clone(&timeout_reason);
         let on_step = move |reason: &str| *locked(&shared) = Some(reason.to_owned());
         let attempt = Box::pin(async move {
-            let login = match provider {
+            let mut login = match provider {
                 Some(provider) => {
                     on_step("no credentials: the function did not return them in time");
                     Some(provider.login().await?)
                 }
                 None => None,
             };
+            let began = runtime.now();
             let connecting = target.connect_watched(&runtime, &history, &on_step);
             let (stream, rotation, moved) = connecting.await?;
+            if let Some(after) = login.as_mut().and_then(|it| it.renew_after.as_mut()) {
+                // the credentials have aged meanwhile
+                *after = after.saturating_sub(runtime.now().saturating_duration_since(began));
+            }
             Ok((stream, rotation, moved, login))
         });
         self.state = SocketState::Connecting {

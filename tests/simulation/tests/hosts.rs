@@ -9,6 +9,7 @@
 
 use core::assert_matches;
 use core::error::Error;
+use core::future::ready;
 use core::net::SocketAddr;
 use core::pin::pin;
 use core::time::Duration;
@@ -16,9 +17,9 @@ use std::env;
 use std::sync::{Arc, Mutex};
 
 use quorlock_driver::{
-    AcquireError, Client, Drift, ExtendError, Fairness, Fencing, Guard, Holder, Job, JobRun,
-    JobTurn, Limits, LostCause, Problem, Replication, Request, RequestError, RestartCheck,
-    RunError, Runtime, Ticket, TicketError, Timing, Ttl, Verdict,
+    AcquireError, Client, Credentials, Drift, ExtendError, Fairness, Fencing, Guard, Holder, Job,
+    JobRun, JobTurn, Limits, Login, LostCause, Problem, Replication, Request, RequestError,
+    RestartCheck, RunError, Runtime, Ticket, TicketError, Timing, Ttl, Verdict,
 };
 use quorlock_groups::{MultiRequest, Placement, Semaphore, Shards, ShardsError, permit_keys};
 use quorlock_simulation::hosts::Hosts;
@@ -2014,6 +2015,26 @@ fn a_host_that_gives_up_says_why() {
     assert_eq!(error.refusal().unwrap().problems.len(), 1, "{error}");
     let error = error_after(SECOND * 4, true);
     assert_matches!(error, AcquireError::Closed, "{error}");
+}
+
+/// A token ages while the client connects, for example through sentinels.
+#[test]
+fn credentials_are_renewed_in_time_after_a_slow_connect() {
+    let world = Hosts::new(1, 0).slow_to_connect(SECOND * 2);
+    let asked = Arc::new(Mutex::new(Vec::new()));
+    let (times, clock) = (Arc::clone(&asked), world.clone());
+    let builder = world.builder().logins(move || {
+        times.lock().unwrap().push(clock.time());
+        let (username, password) = (None, "token".into());
+        ready(Ok(Login {
+            credentials: Credentials { username, password },
+            renew_after: Some(SECOND * 5),
+        }))
+    });
+    let (_client, clock) = (builder.build().unwrap(), world.clone());
+    world.run(async move { clock.sleep(SECOND * 8).await });
+    let asked = asked.lock().unwrap();
+    assert_eq!((asked[1].saturating_sub(asked[0])).as_secs(), 5);
 }
 
 /// The time is over after the first try and the first look for the mark.
