@@ -261,6 +261,11 @@ impl Tls {
                     "the server hung up in the TLS handshake: it may have too many clients ({error})"
                 )))
             }
+            Err(error) if matches!(cause(&error), Some(Error::InvalidMessage(_))) => {
+                Err(io::Error::other(format!(
+                    "no TLS connection to the server: this port does not speak TLS: {advice} ({error})"
+                )))
+            }
             Err(error) => Err(explained(error)),
         }
     }
@@ -396,10 +401,7 @@ fn without_bom(pem: &[u8]) -> Vec<u8> {
     reason = "all other errors stay unchanged"
 )]
 fn explained(error: io::Error) -> io::Error {
-    let Some(cause) = error
-        .get_ref()
-        .and_then(|cause| cause.downcast_ref::<Error>())
-    else {
+    let Some(cause) = cause(&error) else {
         return error;
     };
     let no_connection =
@@ -454,9 +456,6 @@ fn explained(error: io::Error) -> io::Error {
             "its certificate is for another name: set that name as the server name, or use it in \
              the URL (a cluster or the sentinels must announce it as well). An IP address must be in an entry `IP:`, not `DNS:`"
         }
-        Error::InvalidMessage(_) => {
-            "this port does not speak TLS: use redis:// or redis+sentinel:// for it"
-        }
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "it needs a client certificate: give one with its key"
         }
@@ -476,6 +475,11 @@ fn explained(error: io::Error) -> io::Error {
         _ => return error,
     };
     no_connection(&format!("{words} ({cause})"))
+}
+
+/// The error of rustls inside this one, if there is one.
+fn cause(error: &io::Error) -> Option<&Error> {
+    error.get_ref()?.downcast_ref()
 }
 
 /// The stream of a runtime, with the interface that rustls needs.

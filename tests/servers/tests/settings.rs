@@ -9,7 +9,7 @@ use core::slice;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
 use std::io::{self, Read, Write};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Instant;
@@ -390,6 +390,29 @@ fn a_lookup_may_take_longer_than_an_attempt_to_connect() {
     let builder = with_names(Duration::from_secs(1), &[]);
     let client = builder.timing(timing).nodes([server.url()]).unwrap();
     block_on(client.build().unwrap().ready(PATIENCE / 3)).unwrap();
+}
+
+/// A cluster may announce plain ports although the URL is right.
+#[test]
+fn a_port_that_answers_without_tls_gets_the_advice_for_its_kind_of_node() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("rediss://{}", listener.local_addr().unwrap());
+    thread::spawn(move || {
+        let refuse = |mut it: TcpStream| it.write_all(b"-ERR unknown command\r\n").map(|()| it);
+        let _open: Vec<_> = listener.incoming().flatten().take(50).map(refuse).collect();
+    });
+    for (builder, advice) in [
+        (builder().nodes([&url]), "redis+sentinel://"),
+        (builder().cluster([&url]), "tls-cluster yes"),
+    ] {
+        let client = builder.unwrap().build().unwrap();
+        let error = block_on(client.lock("k").try_acquire()).unwrap_err();
+        let text = error.to_string();
+        assert!(
+            text.contains("does not speak TLS") && text.contains(advice),
+            "{text}"
+        );
+    }
 }
 
 #[test]
