@@ -238,6 +238,7 @@ impl Tls {
         let provider = provider().map_err(io::Error::other)?;
         let config = self.config(provider).map_err(io::Error::other);
         let connector = TlsConnector::from(config.map_err(explained)?);
+        let allows_probes = stream.allows_probes();
         let connecting = connector.connect(
             name,
             Plain {
@@ -248,7 +249,7 @@ impl Tls {
         match within(runtime, PATIENCE, connecting).await.flatten() {
             Ok(mut stream) => {
                 stream.get_mut().0.in_handshake = false;
-                Ok(Box::new(Encrypted::new(stream)))
+                Ok(Box::new(Encrypted::new(stream, allows_probes)))
             }
             Err(error) if error.kind() == io::ErrorKind::TimedOut => {
                 Err(io::Error::other(no_answer))
@@ -526,13 +527,15 @@ struct Encrypted<S> {
     stream: S,
     /// How many bytes rustls has taken and not sent yet. The next write begins with the same bytes.
     buffered: usize,
+    allows_probes: bool,
 }
 
 impl<S> Encrypted<S> {
-    const fn new(stream: S) -> Self {
+    const fn new(stream: S, allows_probes: bool) -> Self {
         Self {
             stream,
             buffered: 0,
+            allows_probes,
         }
     }
 }
@@ -552,6 +555,10 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for Encrypted<S> {
         }
         ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
         Poll::Ready(Ok(mem::take(&mut self.buffered)))
+    }
+
+    fn allows_probes(&self) -> bool {
+        self.allows_probes
     }
 }
 
@@ -600,7 +607,7 @@ mod tests {
             stream: Box::new(socket),
             in_handshake: false,
         });
-        (Encrypted::new(buffer), sent)
+        (Encrypted::new(buffer, true), sent)
     }
 
     #[test]
