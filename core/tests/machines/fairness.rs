@@ -10,13 +10,13 @@ use quorlock_core::commands::{
 use quorlock_core::event::AcquireFailure;
 use quorlock_core::server::script;
 use quorlock_core::{
-    AcquireRequest, ClientId, CommandError, Config, Event, Fairness, Fencing, Instant, Keys,
-    LockId, Owner, Problem, RequestError, ServerError, Ttl, Wait,
+    AcquireRequest, ClientId, CommandError, Config, Detached, Event, Fairness, Fencing, Instant,
+    Keys, LockId, Owner, Problem, RequestError, ServerError, Ttl, Wait,
 };
 
 use crate::support::told::{CHANNEL, asks_by};
 use crate::support::{
-    Command, Said, TTL, World, acquired, config, failed, failure, held, millis, node, nodes,
+    Command, Said, TTL, World, acquired, both, config, failed, failure, held, millis, node, nodes,
 };
 
 const PLACE: u64 = 1_000;
@@ -505,6 +505,66 @@ fn a_new_waiter_goes_on_with_the_streak_of_its_key_until_that_is_won() {
         let has_moved = moves_back(&mut world, &mut round, &failed("OOM full"));
         assert_eq!(has_moved, expected, "{won:?}, then {wanted}");
     }
+}
+
+fn other_owner() -> Owner {
+    Owner::new(ClientId::from_random(*b"some other child"), 1)
+}
+
+/// Starts to adopt the key of another client.
+fn adopt(world: &mut World) -> LockId {
+    let owner = other_owner();
+    let request = AcquireRequest {
+        adopts: Some(Detached { owner, token: None }),
+        ttl: Ttl::from_millis(60_000),
+        ..World::request(Wait::Forever)
+    };
+    world.set.acquire(world.now, request).unwrap()
+}
+
+/// The key of the detached owner blocks other clients anyway, so the adoption is not in their way.
+#[test]
+fn an_adoption_adds_nothing_to_the_streak_of_its_key() {
+    let mut world = world_of(&fair(3));
+    world.down(2);
+    let adoption = adopt(&mut world);
+    let end = world.now + 2 * config(3).timing.round_timeout;
+    while world.now < end {
+        world.now += millis(10);
+        world.set.handle_timeout(world.now);
+        while let Some(command) = world.poll_command() {
+            if command.from == Some(other_owner()) {
+                world.answer(1, &command, failed("OOM full"));
+                world.answer(0, &command, both(Said::Done, Said::Done));
+            } else {
+                // a lost round gives the key back
+                world.answer_all(&command, &both(Said::Done, Said::Done));
+            }
+        }
+    }
+    world.set.cancel(world.now, adoption);
+    world.acquire(Wait::Forever);
+    let (mut round, _) = next_round(&mut world);
+    // otherwise the end of the queue would have the waiter's own rank
+    world.now += millis(1);
+    assert!(!moves_back(&mut world, &mut round, &failed("OOM full")));
+}
+
+/// Any other request would pause after the new connection. But an adoption has only one lease of time.
+#[test]
+fn an_adoption_does_not_pause_for_the_streak_of_another_waiter() {
+    let (mut world, waiter, _) = waiting(3);
+    world.down(2);
+    let (mut round, _) = next_round(&mut world);
+    while !moves_back(&mut world, &mut round, &failed("OOM full")) {}
+    world.set.cancel(world.now, waiter);
+    world.down(1);
+    adopt(&mut world);
+    while world.poll_command().is_some() {}
+    world.ready_with(1, facts(world.now));
+    world.set.handle_timeout(world.now);
+    let mut commands = core::iter::from_fn(|| world.poll_command());
+    assert!(commands.any(|it| it.operation() == Operation::HandOver));
 }
 
 /// The first answers decide a round, so the waiter does not know yet that the other nodes give the same one.
