@@ -22,10 +22,10 @@ use bytes::Bytes;
 /// assert_eq!(Keys::new([""; 0]), Err(KeysError::None));
 /// # Ok::<_, KeysError>(())
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Keys(Inner);
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Inner {
     One(Bytes),
     Several(Arc<[Bytes]>),

@@ -781,7 +781,7 @@ impl Acquisition {
         };
         cx.learn_from(&round);
         cx.failures
-            .end(&cx.config.timing, self.request.keys.first(), cx.now);
+            .end(&cx.config.timing, &self.request.keys, cx.now);
         if let Some(history) = &mut self.history {
             if let Some(delay) = history.former_holder.delay(cx.now, &round) {
                 return self.wait_for_former_holder(cx, round, cx.now + delay);
@@ -871,7 +871,7 @@ impl Acquisition {
         }
     }
 
-    /// If failed nodes have made this round lose and other clients may still win, adds the round to the failure streak of the key.
+    /// If failed nodes have made this round lose and other clients may still win, adds the round to the failure streak of its keys.
     /// A fair waiter gives up its places if it keeps failing, or if a node has given it a permanent error.
     fn let_others_pass(&mut self, cx: &mut Context, round: &Round) {
         let history = self.history();
@@ -887,8 +887,8 @@ impl Acquisition {
         // if each quorum needs a useless node, no other client can win either
         let may_be_in_the_way = !round.asked.is_empty() && round.group.suffices_without(useless);
         if may_be_in_the_way {
-            let key = self.request.keys.first();
-            cx.failures.add(&cx.config, key, round.started, cx.now);
+            let keys = &self.request.keys;
+            cx.failures.add(&cx.config, keys, round.started, cx.now);
         }
         let Some(rank) = self.waiter_id().map(WaiterId::rank) else {
             return;
@@ -903,10 +903,10 @@ impl Acquisition {
         }
     }
 
-    /// Whether the rounds for this key keep failing, and one has failed at `since` or later. An adoption has no time for long pauses.
+    /// Whether the rounds for these keys keep failing, and one has failed at `since` or later. An adoption has no time for long pauses.
     pub(super) fn keeps_failing(&self, cx: &Context, since: Instant) -> bool {
-        let key = self.request.keys.first();
-        self.request.adopts.is_none() && cx.failures.is_long(&cx.config.timing, key, since)
+        let keys = &self.request.keys;
+        self.request.adopts.is_none() && cx.failures.is_long(&cx.config.timing, keys, since)
     }
 
     /// When an immediate retry of a lost round would end. `None` if there is no time for it.

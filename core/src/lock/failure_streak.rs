@@ -4,23 +4,25 @@
 //! replicas, or reach other nodes. So after a streak of some seconds, a waiter pauses longer each time that it fails. A fair waiter
 //! also goes to the end of the queue.
 //!
-//! A streak belongs to a key, and not to a request. Otherwise a loop of short waits would begin a new one with each request.
+//! A streak belongs to the keys of a lock, and not to a request. Otherwise a loop of short waits would begin a new one with each request.
 
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 
-use bytes::Bytes;
-
 use crate::config::{Config, Timing};
+use crate::keys::Keys;
 use crate::time::Instant;
 
 /// The longest pause of a waiter that keeps failing. Other clients need that time to learn of its release, and to take the lock.
 pub(super) const PAUSE_AFTER_STREAK: Duration = Duration::from_secs(1);
 
-/// The streaks of a client. A lock of several keys uses that of its first key.
+/// A client may have this many more streaks than locks, because the streak of a request outlasts that request.
+const SPARE: usize = 1_024;
+
+/// The streaks of a client. Two locks share one only if they have exactly the same keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct FailureStreaks {
-    by_key: BTreeMap<Bytes, Streak>,
+    by_keys: BTreeMap<Keys, Streak>,
     /// When to remove the streaks that have ended.
     prune_at: Instant,
 }
@@ -34,11 +36,11 @@ struct Streak {
 }
 
 impl FailureStreaks {
-    /// Adds a round that has `started` at this time, and ends `now`. There are at most as many streaks as the client may have locks.
-    pub(super) fn add(&mut self, config: &Config, key: &Bytes, started: Instant, now: Instant) {
+    /// Adds a round that has `started` at this time, and ends `now`. Ignores it if it would begin a streak too many.
+    pub(super) fn add(&mut self, config: &Config, keys: &Keys, started: Instant, now: Instant) {
         self.prune(&config.timing, now);
-        let known = self.by_key.get(key);
-        if known.is_none() && self.by_key.len() >= config.limits.locks {
+        let known = self.by_keys.get(keys);
+        if known.is_none() && self.by_keys.len() >= config.limits.locks.saturating_add(SPARE) {
             return;
         }
         let earlier = known.filter(|it| started < it.last_ended + gap(&config.timing));
@@ -47,20 +49,20 @@ impl FailureStreaks {
             last_started: started,
             last_ended: now,
         };
-        self.by_key.insert(key.clone(), streak);
+        self.by_keys.insert(keys.clone(), streak);
     }
 
-    /// A round for this key has won, which ends its streak.
-    pub(super) fn end(&mut self, timing: &Timing, key: &Bytes, now: Instant) {
-        if !self.by_key.is_empty() {
-            self.by_key.remove(key);
+    /// A round for these keys has won, which ends their streak.
+    pub(super) fn end(&mut self, timing: &Timing, keys: &Keys, now: Instant) {
+        if !self.by_keys.is_empty() {
+            self.by_keys.remove(keys);
             self.prune(timing, now);
         }
     }
 
     /// Whether the streak was `round_timeout` old when its last round started. Returns false if that round ended before `since`.
-    pub(super) fn is_long(&self, timing: &Timing, key: &Bytes, since: Instant) -> bool {
-        self.by_key.get(key).is_some_and(|it| {
+    pub(super) fn is_long(&self, timing: &Timing, keys: &Keys, since: Instant) -> bool {
+        self.by_keys.get(keys).is_some_and(|it| {
             since <= it.last_ended && it.first_ended + timing.round_timeout <= it.last_started
         })
     }
@@ -69,7 +71,7 @@ impl FailureStreaks {
         if self.prune_at <= now {
             // a round that has started within the gap may still be pending
             let kept = gap(timing).saturating_add(timing.round_timeout);
-            self.by_key.retain(|_, it| now <= it.last_ended + kept);
+            self.by_keys.retain(|_, it| now <= it.last_ended + kept);
             self.prune_at = now + kept;
         }
     }
@@ -82,6 +84,10 @@ fn gap(timing: &Timing) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use alloc::string::ToString;
+
+    use bytes::Bytes;
+
     use super::*;
     use crate::config::NodeConfig;
     use crate::owner::ClientId;
@@ -91,12 +97,12 @@ mod tests {
         let mut config = Config::new([NodeConfig::new("a")], ClientId::from_random([7; 16]), 1);
         config.limits.locks = 3;
         let (mut streaks, now) = (FailureStreaks::default(), Instant::ORIGIN);
-        for key in ["a", "b", "c", "d"] {
-            streaks.add(&config, &Bytes::from(key), now, now);
+        for key in 0..2 * SPARE {
+            streaks.add(&config, &Keys::from(Bytes::from(key.to_string())), now, now);
         }
-        assert_eq!(streaks.by_key.len(), 3);
+        assert_eq!(streaks.by_keys.len(), SPARE + 3);
         let later = now + Duration::from_secs(11);
-        streaks.end(&config.timing, &Bytes::from("other"), later);
-        assert!(streaks.by_key.is_empty());
+        streaks.end(&config.timing, &Keys::from(Bytes::from("other")), later);
+        assert!(streaks.by_keys.is_empty());
     }
 }

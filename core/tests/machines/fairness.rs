@@ -1,6 +1,7 @@
 //! Tests fair queues: the places of waiters on the nodes, which waiter a node names, and who asks when.
 
 use core::assert_matches;
+use core::mem;
 use core::time::Duration;
 
 use bytes::BytesMut;
@@ -505,6 +506,67 @@ fn a_new_waiter_goes_on_with_the_streak_of_its_key_until_that_is_won() {
         let has_moved = moves_back(&mut world, &mut round, &failed("OOM full"));
         assert_eq!(has_moved, expected, "{won:?}, then {wanted}");
     }
+}
+
+/// Lets this time pass. Node 1 fails each round that `is_failing`, and node 0 grants it. Other rounds find another owner. Returns the
+/// last round for a single key.
+fn run_with_failures(
+    world: &mut World,
+    span: Duration,
+    mut is_failing: impl FnMut(&Command) -> bool,
+) -> Command {
+    let (end, mut last) = (world.now + span, None);
+    while world.now < end {
+        while let Some(command) = world.poll_command() {
+            if command.operation() != Operation::Acquire {
+                world.answer_all(&command, &Said::Done);
+                continue;
+            }
+            if is_failing(&command) {
+                world.answer(0, &command, Said::Done);
+                world.answer(1, &command, failed("OOM full"));
+            } else {
+                world.answer_all(&command, &held(LEFT));
+            }
+            if !command.keys.are_several() {
+                last = Some(command);
+            }
+        }
+        world.now += millis(5);
+        world.set.handle_timeout(world.now);
+    }
+    last.unwrap()
+}
+
+/// The other key may be the reason why that lock keeps failing.
+#[test]
+fn a_waiter_does_not_share_the_streak_of_a_lock_with_more_keys() {
+    let (mut world, _, name) = waiting(3);
+    world.down(2);
+    world.acquire_all(&["key", "other"], Wait::Forever);
+    run_with_failures(&mut world, millis(8_000), |it| it.keys.are_several());
+    let mut fails_once = true;
+    let is_failing = |it: &Command| it.keys.are_several() || mem::take(&mut fails_once);
+    let last = run_with_failures(&mut world, millis(2_000), is_failing);
+    assert_eq!(turn(&last), name);
+}
+
+#[test]
+fn the_streak_of_a_cancelled_waiter_leaves_room_for_the_next_one() {
+    let mut config = fair(3);
+    config.limits.locks = 1;
+    let mut world = world_of(&config);
+    world.down(2);
+    let cancelled = world.acquire_key("old", Wait::Forever);
+    run_with_failures(&mut world, millis(100), |_| true);
+    world.set.cancel(world.now, cancelled);
+    while let Some(release) = world.poll_command() {
+        world.answer_all(&release, &Said::Done);
+    }
+    world.acquire(Wait::Forever);
+    let first = run_with_failures(&mut world, millis(100), |_| true);
+    let last = run_with_failures(&mut world, millis(8_000), |_| true);
+    assert_ne!(turn(&last), turn(&first));
 }
 
 fn other_owner() -> Owner {
