@@ -13,8 +13,8 @@ use crate::scan::Scanner;
 use crate::tape::Tag;
 
 /// Finds commands at the front of a buffer. A command is an array of bulk strings, which clients send, or a line of words, which
-/// people type and health checks send (`PING\r\n`). A line is split into words as Redis does it; Valkey 9 also accepts text after
-/// a closing quote. Servers do not answer a line with a NUL byte, but this decoder accepts it. This decoder refuses some
+/// people type and health checks send (`PING\r\n`). The decoder splits a line into words as Redis does. So it refuses text right after
+/// a closing quote, which Valkey 9 accepts. It accepts a line with a NUL byte, which servers do not answer. It refuses some
 /// malformed arrays that servers ignore, such as one with a length below -1.
 ///
 /// ```
@@ -75,7 +75,7 @@ impl CommandDecoder {
         let len = self.scanner.advance(input);
         let tape = self.scanner.tape();
         let new = tape.get(1 + self.checked..).unwrap_or_default();
-        // the scanner allows no nesting, so the caller's limit is not to blame for a nested argument
+        // Report a nested argument as `Argument`, not as `DepthLimit`: `new` has set the depth limit of 1, not the caller.
         let is_nested =
             |it: DecodeError| it.kind() == DecodeErrorKind::DepthLimit && !tape.is_empty();
         if self.scanner.failure().is_some_and(is_nested)

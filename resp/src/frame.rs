@@ -15,9 +15,9 @@ use crate::value::Value;
 /// A reply that owns its bytes, from [`Decoder::decode_frame`](crate::Decoder::decode_frame). Two frames are equal if their
 /// values and [attributes](Self::attributes) are, even if they were sent in different forms.
 ///
-/// A frame is 16 bytes long and cheap to move. OK, `_`, `$-1`, empty arrays and most small integers need no allocation, unless
-/// they arrive in pieces or a limit on bytes is 1,024 or less. Other short replies are copied, so that they do not keep the
-/// whole read buffer alive. A long reply shares the received bytes.
+/// A frame is 16 bytes long and cheap to move. The frame of an empty array needs no allocation. Nor do OK, `_`, `$-1` and most small
+/// integers, unless they arrive in pieces or one of the limits `bulk`, `line` and `frame` is 1,024 or less. Other short replies are
+/// copied, so that they do not keep the whole read buffer alive. A long reply shares the received bytes.
 #[derive(Clone)]
 pub struct Frame {
     content: Content,

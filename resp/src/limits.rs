@@ -19,8 +19,8 @@ use crate::tape::TapeEntry;
 pub struct DecodeLimits {
     /// How deep arrays and maps may be nested. A plain string has depth 0, and an array of strings has depth 1.
     pub depth: usize,
-    /// The number of elements in one frame, over all its arrays and maps. A map entry counts as two, and an attribute as one
-    /// more. At most 2^31 - 1, or 2^26 - 1 on a 32-bit system.
+    /// The number of elements in one frame, over all its arrays and maps. Each pair of a map or an attribute counts as two, and the
+    /// attribute itself as one. The decoder lowers this limit to 2^31 - 1 if it is higher, or to 2^26 - 1 on a 32-bit system.
     pub elements: usize,
     /// The length of a bulk string, bulk error or verbatim string. At most `u32::MAX`.
     pub bulk: usize,

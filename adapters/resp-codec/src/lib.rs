@@ -152,7 +152,7 @@ fn shrunk(output: &mut BytesMut) -> &mut BytesMut {
     output
 }
 
-/// Lets `decode` take a frame from `input`. An error becomes the source of an `io::Error`, which `Framed` needs.
+/// Lets `decode` take a frame from `input`. Wraps a `DecodeError` in an `io::Error`, which `Framed` needs.
 fn split_off<T>(
     input: &mut BytesMut,
     decode: impl FnOnce(&mut BytesMut) -> Result<T, DecodeError>,

@@ -90,7 +90,7 @@ pub fn verbatim(out: &mut BytesMut, format: [u8; 3], text: &[u8], protocol: Prot
     }
 }
 
-/// Appends the header of a map. The caller then appends `len` keys and values in turn. In RESP2, it is an array.
+/// Appends the header of a map. The caller then appends `len` pairs, each a key and then its value. In RESP2, the map is an array.
 pub fn map(out: &mut BytesMut, len: usize, protocol: Protocol) {
     match protocol {
         Protocol::Resp2 => array(out, len * 2),
@@ -114,8 +114,8 @@ pub fn push(out: &mut BytesMut, len: usize, protocol: Protocol) {
     }
 }
 
-/// Appends the header of an attribute. The caller then appends `len` keys and values, and after them the value that they
-/// annotate. RESP2 has no attributes.
+/// Appends the header of an attribute. The caller then appends `len` pairs, each a key and then its value. After them comes the
+/// reply or element that they annotate. Do not call this in RESP2, which has no attributes.
 pub fn attribute(out: &mut BytesMut, len: usize) {
     header(out, b'|', len);
 }

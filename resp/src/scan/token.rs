@@ -45,7 +45,7 @@ impl Scanner {
         }
     }
 
-    /// Reads a header with a length or a count. The fast path often stops at a complete header, because the contents are missing.
+    /// Reads a header with a length or a count. Tries the fast reader first: often the header is complete, and only its text is not.
     fn header(&mut self, input: &[u8], tag: Tag) -> Step<bool> {
         if let Some((count, len)) = usual::header(word::load_at(input, self.at)) {
             self.examine(len - 1);
