@@ -72,9 +72,9 @@ void quorlock_free(struct quorlock *client);
  * quorlock_poll. Call it again before a password expires: an open connection then logs in again at once, and ends if the server
  * refuses that. `user` may be NULL for the default user. Returns -1, and changes nothing, if there is no such node, if `password`
  * is NULL, or if a text is not UTF-8. Otherwise it returns 0. If so many servers refuse the login that no majority is left,
- * requests for locks fail at once. If an earlier login has succeeded, they first wait for 30 s, because the password may be
- * changing. After a refusal, a new password lets requests wait for the next connection. But if the client is already
- * connecting, requests may fail until that attempt ends. */
+ * requests for locks fail at once. But a password may be changing, so requests go on waiting if a server refuses it within 30 s
+ * after the end of its last working connection. After a refusal, a new password lets requests wait for the next connection. But
+ * if the client is already connecting, requests may fail until that attempt ends. */
 int quorlock_login(struct quorlock *client, uint64_t now, uint32_t node, const char *user, const char *password);
 
 /* Returns what to do next. Call it until it returns QUORLOCK_SLEEP, and again after quorlock_login or any of the functions below.
@@ -82,10 +82,10 @@ int quorlock_login(struct quorlock *client, uint64_t now, uint32_t node, const c
  * the lock may be lost: call quorlock_timeout, and poll again. */
 struct quorlock_output quorlock_poll(struct quorlock *client);
 
-/* Says why a node does not vote, or with which error it has refused a lock or a renewal, for example because it is full. Such
- * an error may be about an earlier request: it stays until the node votes after 10 s without an error, or until its connection
- * ends. A renewal counts as a vote, unless the server is full.
- * If there is no such error, the text says why the last renewal or release has failed on this node.
+/* Says why a node does not vote. If the node votes, says with which error it has refused a lock or a renewal, for example because
+ * it is full. That error may be from an earlier request. The client forgets it when the connection ends, or when the node has had
+ * no error for 10 s and then votes. A renewal counts as a vote, unless the server is full.
+ * If the node has refused nothing, the text says why the last renewal or release has failed on this node, if it has.
  * Like snprintf, this writes at most `size` bytes of UTF-8 to `text`, including a zero byte, and returns the length of the whole
  * text. The text is empty if there is nothing to report, or no such node. It may also be empty if the node refuses only one key,
  * for example with NOPERM: `quorlock run -n KEY true` shows that error. Some texts advise settings that only the Rust API has. */
@@ -115,9 +115,9 @@ void quorlock_close(struct quorlock *client, uint64_t now, uint64_t within_ms);
 ptrdiff_t quorlock_write(struct quorlock *client, uint64_t conn,
                          ptrdiff_t (*sink)(void *context, const uint8_t *bytes, size_t len), void *context);
 
-/* Report what has happened to a connection. Reports about closed connections, and repeated ones, have no effect. `reason` is
- * for quorlock_problem, and may be NULL. If you call quorlock_disconnected, close the socket yourself: QUORLOCK_DISCONNECT may
- * still follow for it, but usually does not. */
+/* Report what has happened to a connection. Pass each received byte exactly once. Other reports may be repeated, and the client
+ * ignores reports about closed connections. `reason` is for quorlock_problem, and may be NULL. If you call quorlock_disconnected,
+ * close the socket yourself: QUORLOCK_DISCONNECT may still follow for it, but usually does not. */
 void quorlock_connected(struct quorlock *client, uint64_t now, uint64_t conn);
 void quorlock_received(struct quorlock *client, uint64_t now, uint64_t conn, const uint8_t *bytes, size_t len);
 void quorlock_writable(struct quorlock *client, uint64_t conn);

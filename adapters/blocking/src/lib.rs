@@ -70,8 +70,8 @@ impl BlockingClient {
     /// process gets it.
     ///
     /// # Errors
-    /// [`AcquireError::Contended`] if the ticket was used or the lease has ended. After other errors, the ticket may still
-    /// be valid; see [`Client::adopt`].
+    /// [`AcquireError::Contended`] if the ticket was used, the lease has ended, or another call is adopting the ticket. After other
+    /// errors, the ticket may still be valid; see [`Client::adopt`].
     pub fn adopt(&self, ticket: &Ticket) -> Result<BlockingGuard, AcquireError> {
         block_on(self.0.adopt(ticket)).map(BlockingGuard)
     }
@@ -91,7 +91,7 @@ impl BlockingClient {
 
     /// Waits until this host leads under this name, and then calls `work`. When `work` returns, the next host leads. If the host
     /// loses the lead, `work` still runs to its end: it should check [`is_held`](quorlock_tokio::Guard::is_held), and return if
-    /// that is false. It is called again when this host leads again.
+    /// that is false. After a loss, this method drops the result, and calls `work` again when this host leads again.
     ///
     /// # Errors
     /// The client is closed or has too many locks, the servers refuse it permanently, or the name is not valid for a lock.
@@ -106,7 +106,7 @@ impl BlockingClient {
                 acquired => acquired?,
             };
             let led = guard.run(&mut work);
-            // a leader that wants to end must not wait for the lead again, even if the release shows a loss
+            // Ignore a loss that only the release shows. Otherwise a leader whose work is done would wait for the lead again.
             guard.release();
             if let Ok(done) = led {
                 return Ok(done);

@@ -1,7 +1,7 @@
 //! Acquires several locks, all or none: decides which lock to ask for, when to wait, and when to release locks.
 //!
-//! The locks are on nodes that do not know each other. The caller tries all locks at the same time. If one is refused, it
-//! releases all others *before* it waits for that one. When that lock is granted, it asks for the others again.
+//! Each lock is a *part*. The parts are on nodes that do not know each other. The caller tries all parts at the same time. If one is
+//! refused, the caller releases all others *before* it waits for that one. When that part is granted, it asks for the others again.
 //!
 //! ```text
 //!   try all ──────────────── all granted ───────────────────────> acquired
@@ -58,8 +58,8 @@ const DOUBLINGS_MAX: u32 = 4;
 /// doubles with each refusal. It starts short, because other callers can't get the held parts meanwhile.
 const FULL_PATIENCE_AFTER: u32 = 4;
 
-/// One of this many rounds is a single try. The number is odd, because a caller may wait for two parts in turns, and must try each
-/// of them.
+/// In one of this many rounds, the caller tries the missing parts once and waits for none. The number is odd, because a caller may
+/// wait for two parts in turns. With an even number, the same part would be missing in each such round.
 const TRY_EVERY: u32 = 5;
 
 /// If all parts of a batch were free, the next batch is about this many times as large.
@@ -141,7 +141,7 @@ pub enum Refused {
     ForGood,
     /// The part is refused at present. If the request had a deadline, it has passed.
     ForNow,
-    /// The part was granted and then lost. The caller releases what is left of it.
+    /// The part was granted and then lost. No [`PartStep::GiveBack`] follows for it, so release it yourself.
     Lost,
 }
 
@@ -173,9 +173,9 @@ enum OverallState {
 impl AllOrNothing {
     /// Starts to acquire `parts` locks. For a single lock, this just waits.
     ///
-    /// Callers that may want the same locks need different seeds. Unless `wait` is [`Wait::Try`], a part counts as refused if it
-    /// is not granted within `patience` or half of the remaining time. So it does not hold up the others. The patience is at
-    /// least 1 ms, and doubles each time that a single try gets no answer.
+    /// Callers that may want the same locks need different seeds. While the caller holds or asks for several parts, it waits for a
+    /// missing part for at most `patience`, and at most half of the remaining time. Then that part counts as refused, and the caller
+    /// releases the others. The patience is at least 1 ms, and doubles each time that a round of single tries gets no answer in time.
     ///
     /// After the first refusal, the caller waits for a busy part for up to an eighth of the patience. After the fourth refusal, it
     /// waits for up to the whole patience. But it always waits at least three times as long as its last try has taken, if the
@@ -268,8 +268,8 @@ impl AllOrNothing {
         self.steps.pop_front()
     }
 
-    /// When to call [`handle_timeout`](Self::handle_timeout): now if there is another step, and `None` if nothing will be due. If
-    /// the caller waits for a part, the request for that part has the deadline.
+    /// When to call [`handle_timeout`](Self::handle_timeout): now if there is another step, and `None` if nothing will be due.
+    /// Nothing is due while the caller waits for one part and holds no other: the request for that part ends at the deadline.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         if self.steps.is_empty() {

@@ -125,8 +125,8 @@ impl MultiGuard {
         parts.flat_map(|guard| guard.keys().iter().map(|key| (key, guard.token())))
     }
 
-    /// The parts, in the order in which [`MultiRequest::new`](crate::MultiRequest::new) has got them. For a list of keys, that is
-    /// the order of their shards and hash slots, and not that of the list.
+    /// The parts, in the order in which you passed them to [`MultiRequest::new`](crate::MultiRequest::new).
+    /// [`lock_across`](crate::lock_across) orders them by hash slot, and [`Shards::lock_all`](crate::Shards::lock_all) first by shard.
     #[must_use]
     pub fn parts(&self) -> &[Guard] {
         &self.parts
@@ -188,7 +188,7 @@ impl<T: fmt::Display> fmt::Display for Part<T> {
 
 impl<T: Error> Error for Part<T> {}
 
-/// The future of [`MultiGuard::lost`]. It is ready when the first part is lost, and returns that part; see [`LostFuture`].
+/// The future of [`MultiGuard::lost`]. It is ready as soon as any part is lost, and returns that part; see [`LostFuture`].
 #[derive(Debug)]
 #[must_use = "a future does nothing unless it is polled"]
 pub struct MultiLostFuture {
@@ -231,7 +231,7 @@ impl MultiRelease {
     }
 }
 
-/// The worse verdict. A lost part is worse than one that is not verified yet, because that one will be free.
+/// The worse verdict. A lost part is the worst: the work may have been unprotected. An unverified release only delays other clients.
 fn worse(one: Verdict<Instant>, other: Verdict<Instant>) -> Verdict<Instant> {
     match (one, other) {
         (Verdict::ExpiredEarlier, _) | (_, Verdict::ExpiredEarlier) => Verdict::ExpiredEarlier,

@@ -15,8 +15,8 @@ pub enum Placement {
     /// By the decimal number at the end of the key, modulo the number of shards. Applications that shard by id do the same: with
     /// 5 shards, `invoice-17` is on the third. The order of the shards matters. A new shard moves nearly all keys.
     Modulo,
-    /// By the largest hash of the key with the name of the shard. The names of the shards matter, but not their order. A new
-    /// shard takes its share evenly from the others, and no other keys move.
+    /// Hashes the key together with the name of each shard, and takes the shard with the largest hash. The names of the shards
+    /// matter, but not their order. A new shard takes its share evenly from the others, and no other keys move.
     ///
     /// Source: Thaler and Ravishankar, "Using name-based mappings to increase hit rates",
     /// 1998 (highest random weight). The hash is FNV-1a, 64 bits, of name, a byte 255 and
@@ -42,7 +42,7 @@ impl Placement {
     /// The index of the shard for this key, among shards with these names.
     ///
     /// # Errors
-    /// There are no shards, or the key does not end with a number.
+    /// There are no shards. Or the placement is [`Modulo`](Self::Modulo), and the key or its hash tag does not end with a number.
     pub fn place<N: AsRef<str>>(self, key: &[u8], shards: &[N]) -> Result<usize, PlacementError> {
         if shards.is_empty() {
             return Err(PlacementError::NoShard);

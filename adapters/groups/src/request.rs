@@ -51,9 +51,9 @@ where
 /// A request that may wait tries all parts at once. If one is refused, it releases the others before it waits for that one. So two
 /// callers can't deadlock, whatever the order of their keys. This repeats until the deadline, and a part may be granted and
 /// released many times. After the first refusal, the client holds the granted parts for a short time while it waits for the
-/// others, in an order that all clients share. That time is up to 125 ms for each busy part, and grows to a second with further
-/// refusals. A slow first try makes it longer too. It doubles whenever a single try gets no answer in time. The first try
-/// has one second. No try gets more than half of the time that is left.
+/// others, in an order that all clients share. It waits up to 125 ms for each busy part, or longer if the nodes are slow. After more
+/// refusals, it waits up to a second. The first try of all parts also has a second. These times double whenever a try of all missing
+/// parts gets no answer in time. None of them is longer than half of the time that is left.
 ///
 /// The acquisition starts when its future is first polled. Dropping the future cancels the acquisition, and releases what nodes
 /// have granted or still grant. If one of the clients is closed, the acquisition fails with [`AcquireError::Closed`], at the latest
@@ -323,8 +323,8 @@ pub(crate) fn out_of_time(request: &Request, waited: Duration) -> AcquireError {
     }
 }
 
-/// Tries for the time that is left. For [`Request::acquire_within`], zero means a single try, which has no deadline and waits for
-/// silent nodes.
+/// Tries for the time that is left, but for at least 1 ns. With zero, [`Request::acquire_within`] would make a single try, which has
+/// no deadline and waits for silent nodes.
 pub(crate) async fn acquire_in_time(
     request: Request,
     left: Duration,

@@ -22,7 +22,8 @@ const ORDER: Fairness = Fairness::Queue {
     place_ttl: Duration::from_secs(3),
 };
 
-/// A waiter tries all permits once, and then one after the other with this pause.
+/// The longest pause between two tries, after a waiter has tried all permits once. Also the pause after an error, and the time
+/// after which a try counts as slow.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// With many permits, the pause is shorter, so that a waiter soon finds a free one.
@@ -71,8 +72,8 @@ pub fn permit_keys(name: &[u8], permits: u32) -> impl Iterator<Item = Vec<u8>> {
 ///
 /// Each permit has a fair queue ([`Fairness::Queue`]), whatever the client uses for other locks. A caller waits in one queue at
 /// first and in up to eight after a while, and tries the other permits in between. There is no strict order between permits. With more
-/// than eight permits, a caller also joins the other queues, one at a time for 4 s each. That matters if only one permit ever becomes
-/// free, and its holder asks for it again at once. Then the caller gets it after about as many releases as there are permits.
+/// than eight permits, a caller also joins the other queues, one at a time for 4 s each. A try hardly ever gets a permit whose
+/// holder asks for it again right after each release. The caller gets such a permit only if it is in that queue at a release.
 ///
 /// **Poll the future of a waiter until it ends, or drop it.** It gives up its other queues only when it is polled. A waiter that
 /// is put aside, or whose thread is blocked, may get up to ten permits, and more with several shards. The client renews them all.
@@ -81,9 +82,9 @@ pub fn permit_keys(name: &[u8], permits: u32) -> impl Iterator<Item = Vec<u8>> {
 /// ([`Limits::locks`](quorlock_driver::Limits::locks)), or the caller may miss a free permit. If all clients of the semaphore
 /// are full, the call fails with [`RequestError::TooManyLocks`].
 ///
-/// Of the tasks of one client, only the 16 that have waited longest try other permits. That also holds if each task makes its own
-/// `Semaphore`, but not for calls with a `patience` of zero. After its first try of all permits, a caller tries at most 40 a
-/// second. So a lone caller may need 25 s to find the one that has become free among 1,000.
+/// Of the tasks of one client, only the 16 that have waited longest try other permits or wait in several queues. That also holds if
+/// each task makes its own `Semaphore`. A call with a `patience` of zero has no such limit. After its first try of all permits, a
+/// caller tries at most 40 a second. So a lone caller may need 25 s to find the one free permit among 1,000.
 ///
 /// ```no_run
 /// # async fn render(client: &quorlock_driver::Client) -> Result<(), quorlock_driver::AcquireError> {
@@ -145,10 +146,10 @@ impl Semaphore {
     /// trip, so a short `patience` may end before all permits were tried.
     ///
     /// # Errors
-    /// If a permit [was granted too late](AcquireError::was_granted_too_late), its error. Otherwise [`AcquireError::Contended`] if
-    /// another caller holds a permit, or else the error of the permit that was refused last. A permanent error counts only if all
-    /// permits have one. Unless `patience` is zero, two more rules apply: only permits that the caller has waited for count, and an
-    /// earlier temporary error replaces a last error of `Deadline`.
+    /// This returns the error of one permit. It prefers a permit that [was granted too late](AcquireError::was_granted_too_late),
+    /// then [`AcquireError::Contended`], and then the permit that was refused last. It returns a permanent error only if no permit
+    /// has a temporary one. If `patience` is not zero, it chooses among the permits that the caller has waited for. If the last of
+    /// those errors is `Deadline`, it prefers an earlier temporary error.
     pub async fn acquire_within(&self, patience: Duration) -> Result<Guard, AcquireError> {
         let client = self.permits.first().ok_or(KeysError::None)?.client();
         let began = client.now();
@@ -182,7 +183,7 @@ impl Semaphore {
             match Tries::new(&permits).next(&permits, PAUSE).await {
                 Some((_, Ok(guard))) => return Ok(guard),
                 _ if !left().is_zero() => {}
-                // the caller was paused, and a request without any time would blame the nodes
+                // No time is left, so the task was paused. A new request would fail at once, with an error that blames the nodes.
                 Some((_, Err(error))) if error.was_granted_too_late() => return Err(error),
                 Some((_, Err(error))) if error.is_final() && permits.len() == 1 => {
                     return Err(error);
@@ -231,8 +232,8 @@ impl Semaphore {
                         Ok(permit) => return Ok(permit),
                         // `wait_for` returns this error only when the time is over
                         Err(error) if error.was_granted_too_late() => return Err(error),
-                        // The nodes may have had no time to answer for the last permit. And a permanent error must not hide a
-                        // temporary one.
+                        // Prefer an earlier temporary error to `Deadline`, because the nodes may have had no time to answer for the
+                        // last permit. Also prefer it to a permanent error.
                         Err(error) if still.is_empty() => {
                             let has_no_reason =
                                 matches!(error, AcquireError::Deadline { .. }) || error.is_final();
@@ -307,7 +308,7 @@ async fn search(permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
             break;
         }
         if tried == permits.len() {
-            // callers begin with neighbouring permits, and would go on to try the same ones at the same time
+            // Go on at a random permit. Callers begin at neighbouring permits, so they would try the same ones at the same time.
             let start = permits.first().copied().map_or(0, random) % tries.waiting.len().max(1);
             tries.waiting.rotate_left(start);
         }
@@ -369,7 +370,7 @@ fn random(permit: &Request) -> usize {
 async fn first_free(permits: &[&Request]) -> Result<Guard, AcquireError> {
     let mut tries = Tries::new(permits);
     let mut last = AcquireError::from(KeysError::None);
-    // If waiting helps for one permit, the error must not say the opposite. Nor must it hide that a permit was free.
+    // Prefer a temporary error, which shows that waiting may help. Among those, prefer a grant that came too late, then `Contended`.
     let rank = |it: &AcquireError| {
         let is_contended = matches!(it, AcquireError::Contended { .. });
         (!it.is_final(), it.was_granted_too_late(), is_contended)

@@ -100,8 +100,8 @@ impl Shards {
     /// ```
     ///
     /// # Errors
-    /// The placement does not work for one of the keys. If there are no keys or one is there twice, acquiring the lock returns an
-    /// error. It also returns one if a part has too many keys, or if it has two keys and their client is fair; see
+    /// The placement does not work for one of the keys. Other errors come when you acquire the lock: there are no keys, a key is
+    /// there twice, a part has too many keys, or a part has several keys and its client uses a fair queue. See
     /// [`lock_across`].
     pub fn lock_all<I>(&self, keys: I) -> Result<MultiRequest, PlacementError>
     where
