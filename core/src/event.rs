@@ -38,8 +38,8 @@ impl LockId {
 /// of `Extended` and `ExtendFailed`, and then either `Lost` or `Released`. If you release a lock after `Lost`, it still gets
 /// `Released`. If you cancel or detach a lock, it gets no new events.
 ///
-/// If you don't poll, events pile up. From four times [`Limits::locks`](crate::Limits) plus 1,024 events on, the client drops new
-/// `Extended`, `ExtendFailed` and `Node` events. It never drops the others.
+/// If you don't poll, events pile up. The client has room for four times [`Limits::locks`](crate::Limits) events, plus 1,024. When
+/// that room is full, it drops new `Extended`, `ExtendFailed` and `Node` events. It never drops the others.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
     /// A quorum granted the lock.

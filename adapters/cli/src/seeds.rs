@@ -22,7 +22,7 @@ const FAILOVER: Duration = Duration::from_millis(250);
 /// others must arrive within 2 T plus `grace`. Returns a warning for each seed that has failed by then.
 ///
 /// # Errors
-/// The maps of two seeds have no node in common. A second attempt finds such maps too, or gets no map from one of the two seeds.
+/// The maps of two seeds have no node in common, and a second attempt confirms that or gets no map from one of these seeds.
 pub(crate) async fn check(
     args: &NodeArgs,
     secrets: &Secrets,

@@ -28,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// How long after the end of its job a host tries to read the mark.
 const OUTAGE: Duration = Duration::from_secs(10);
 
-/// The pause before it tries that again. Also how long a host asks for the lock again if its first try has got no result.
+/// The pause between two tries to read that mark. If the first try for the lock gets no result, the second try also lasts this long.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A mark that is written late lasts up to this long, even beyond its planned end; see [`Guard::finish`].

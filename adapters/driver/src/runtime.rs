@@ -1,6 +1,6 @@
 //! What the driver needs from an async runtime: connections, timers, and a place for its task.
 //!
-//! A runtime must implement only three methods, so an adapter is one short file. The driver uses the trait behind `dyn`, so
+//! The trait has only three required methods, so an adapter is one short file. The driver uses the trait behind `dyn`, so
 //! clients and guards have no type parameter.
 
 use core::fmt::Debug;

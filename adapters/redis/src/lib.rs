@@ -56,8 +56,8 @@
 //!   That includes the release of a guard that was just dropped.
 //! - A pipeline has up to 256 KiB, which is about 2,000 renewals for each round trip. The server must answer it within the time
 //!   limit of your connection. The node looks silent until the whole answer has come. So if you raise that limit above a second, raise
-//!   [`Timing::stall_after`] and [`Timing::stall_limit`] too. After the first, a silent node gets no requests for new locks. After the
-//!   second, the client gives up the pending commands, and a renewal may fail.
+//!   [`Timing::stall_after`] and [`Timing::stall_limit`] too. After `stall_after`, a silent node gets no requests for new locks.
+//!   After `stall_limit`, the client gives up the pending commands, and a renewal may fail.
 //! - Each client has its own thread. One more thread runs until the program ends, for the reconnects of redis-rs. `fork`
 //!   does not copy it. So if the parent has built a client, a forked child can't build one.
 //! - The client can't tell a replica with `replica-read-only no` from a primary. Never use one: its primary would not know its locks.

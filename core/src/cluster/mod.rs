@@ -29,10 +29,11 @@ pub(crate) struct Cluster {
     pub(crate) primaries: NodeSet,
     /// The ids of all nodes in the map that the client uses.
     pub(crate) ids: BTreeSet<Vec<u8>>,
-    /// Nodes that have sent `CLUSTERDOWN`, a redirect that leads nowhere, or an unusable map. A usable map from the node clears it.
+    /// Nodes that have sent `CLUSTERDOWN`, a redirect that leads nowhere, or an unusable map. A node leaves this set when it sends a
+    /// usable map.
     pub(crate) in_trouble: NodeSet,
-    /// Nodes whose last map was not usable. `CLUSTERDOWN` adds no node here. Only its own usable map clears a node, and after an
-    /// outage the client may ask only one node for the map.
+    /// Nodes whose last map was not usable. `CLUSTERDOWN` adds no node here, because that node might stay for long. A node leaves
+    /// only when it sends a usable map, and after an outage the client often asks just one node.
     pub(crate) without_map: NodeSet,
     /// How many maps the client has ignored since it last [believed](Self::believes) one.
     pub(crate) ignored_maps: usize,

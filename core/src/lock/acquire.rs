@@ -872,7 +872,7 @@ impl Acquisition {
     }
 
     /// If failed nodes have made this round lose and other clients may still win, adds the round to the failure streak of its keys.
-    /// A fair waiter gives up its places if it keeps failing, or if a node has given it a permanent error.
+    /// After a loss through failed nodes, a fair waiter gives up its places if it keeps failing, or if it has got a permanent error.
     fn let_others_pass(&mut self, cx: &mut Context, round: &Round) {
         let history = self.history();
         // a node is useless if it answers with an error, or has a key that lasts longer than any lease

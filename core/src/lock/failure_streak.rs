@@ -36,7 +36,7 @@ struct Streak {
 }
 
 impl FailureStreaks {
-    /// Adds a round that has `started` at this time, and ends `now`. Ignores it if it would begin a streak too many.
+    /// Adds a round that has `started` at this time, and ends `now`. Begins no new streak if there are too many already.
     pub(super) fn add(&mut self, config: &Config, keys: &Keys, started: Instant, now: Instant) {
         self.prune(&config.timing, now);
         let known = self.by_keys.get(keys);

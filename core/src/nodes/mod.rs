@@ -178,7 +178,7 @@ impl Nodes {
             problem: Some(Problem::Connecting),
             // the entry of its former id still has this time, and `close` must not name the node twice
             unconfirmed_until: Instant::ORIGIN,
-            // Check its clock again. The node may have been a replica, and a clock that is ahead ends the leases that it has copied.
+            // Check its clock again. The node may have been a replica. If its clock is ahead, the leases from its primary end early.
             is_skewed: false,
             ..known.clone()
         });

@@ -13,8 +13,8 @@
 //! The keeper has its own process group, so that Ctrl-Z does not stop it. On Linux, it adopts every process that the command leaves
 //! behind (`PR_SET_CHILD_SUBREAPER` in prctl(2)). So as long as the keeper has a child other than the witness, a process of the
 //! command is running. If the keeper itself is killed, `quorlock` adopts these processes and kills them. It also kills them if the
-//! keeper misses a deadline. In this module, a *step* is a process that the command has started, and the *job* is the shell's job in a
-//! terminal: the process group of `quorlock`.
+//! keeper misses a deadline. In this module, a *step* is the command or a process that it has started. The *job* is the shell's job
+//! in a terminal: the process group of `quorlock`.
 //!
 //! Other systems have no such adoption. There, only the command and its process group are ended, and `quorlock` does not
 //! wait for processes that the command leaves running.

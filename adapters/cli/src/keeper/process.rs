@@ -515,7 +515,8 @@ impl Supervision {
         }
     }
 
-    /// Passes a signal on unless the job has got it. Only then continues stopped steps, or they would first go on with their work.
+    /// Passes a signal on unless the job has got it. Afterwards, continues the stopped steps. In the other order, they would go on
+    /// with their work before they get the signal.
     fn pass_on_unless(&self, was_received: bool, signal: Signal) {
         if !was_received {
             self.tree.pass_on(signal, self.witness_pid());
