@@ -2,6 +2,7 @@
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 use core::fmt;
 use core::ops::Deref;
 use core::slice;
@@ -19,13 +20,14 @@ use bytes::Bytes;
 /// let keys = Keys::new(["stock:7", "invoice:1"])?;
 /// assert_eq!(keys.first(), "invoice:1");
 /// assert_eq!(keys.len(), 2);
+/// assert!(keys < Keys::new(["order:3"])?);
 /// assert_eq!(Keys::new([""; 0]), Err(KeysError::None));
 /// # Ok::<_, KeysError>(())
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Keys(Inner);
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Inner {
     One(Bytes),
     Several(Arc<[Bytes]>),
@@ -87,6 +89,19 @@ impl Deref for Keys {
             Inner::One(key) => slice::from_ref(key),
             Inner::Several(keys) => keys,
         }
+    }
+}
+
+impl Ord for Keys {
+    /// The order of the lists of keys.
+    fn cmp(&self, other: &Self) -> Ordering {
+        (**self).cmp(other)
+    }
+}
+
+impl PartialOrd for Keys {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
 }
 
