@@ -140,8 +140,8 @@ impl CommandFrame {
 fn words(mut rest: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut words = Vec::new();
     loop {
-        while let [b' ' | b'\t'..=b'\r', behind @ ..] = rest {
-            rest = behind;
+        while let [b' ' | b'\t'..=b'\r', after @ ..] = rest {
+            rest = after;
         }
         if rest.is_empty() {
             return Some(words);
@@ -152,9 +152,9 @@ fn words(mut rest: &[u8]) -> Option<Vec<Vec<u8>>> {
                 [] | [b' ' | b'\t' | b'\r', ..] => break rest,
                 [b'"', quoted @ ..] => break double_quoted(quoted, &mut word)?,
                 [b'\'', quoted @ ..] => break single_quoted(quoted, &mut word)?,
-                [byte, behind @ ..] => {
+                [byte, after @ ..] => {
                     word.push(*byte);
-                    behind
+                    after
                 }
             };
         };
@@ -165,34 +165,34 @@ fn words(mut rest: &[u8]) -> Option<Vec<Vec<u8>>> {
 /// Adds the text before the closing quote to the word, and returns the rest of the line.
 fn double_quoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
-        let (byte, behind) = match rest {
-            [b'"', behind @ ..] => return closed(behind),
+        let (byte, after) = match rest {
+            [b'"', after @ ..] => return closed(after),
             [b'\\', escape @ ..] => unescaped(escape)?,
-            [byte, behind @ ..] => (*byte, behind),
+            [byte, after @ ..] => (*byte, after),
             [] => return None,
         };
         word.push(byte);
-        rest = behind;
+        rest = after;
     }
 }
 
 /// Like [`double_quoted`], for single quotes. Only `\'` is an escape there.
 fn single_quoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
-        let (byte, behind) = match rest {
-            [b'\'', behind @ ..] => return closed(behind),
-            [b'\\', b'\'', behind @ ..] => (b'\'', behind),
-            [byte, behind @ ..] => (*byte, behind),
+        let (byte, after) = match rest {
+            [b'\'', after @ ..] => return closed(after),
+            [b'\\', b'\'', after @ ..] => (b'\'', after),
+            [byte, after @ ..] => (*byte, after),
             [] => return None,
         };
         word.push(byte);
-        rest = behind;
+        rest = after;
     }
 }
 
 /// The rest of the line after a closing quote, which must end the word.
-fn closed(behind: &[u8]) -> Option<&[u8]> {
-    matches!(behind, [] | [b' ' | b'\t'..=b'\r', ..]).then_some(behind)
+fn closed(after: &[u8]) -> Option<&[u8]> {
+    matches!(after, [] | [b' ' | b'\t'..=b'\r', ..]).then_some(after)
 }
 
 fn hex(high: u8, low: u8) -> Option<u8> {
@@ -202,12 +202,12 @@ fn hex(high: u8, low: u8) -> Option<u8> {
 
 /// The byte that follows a backslash, after decoding, and the rest of the line.
 fn unescaped(escape: &[u8]) -> Option<(u8, &[u8])> {
-    if let [b'x', high, low, behind @ ..] = escape
+    if let [b'x', high, low, after @ ..] = escape
         && let Some(byte) = hex(*high, *low)
     {
-        return Some((byte, behind));
+        return Some((byte, after));
     }
-    let (byte, behind) = escape.split_first()?;
+    let (byte, after) = escape.split_first()?;
     let byte = match byte {
         b'a' => 0x07,
         b'b' => 0x08,
@@ -216,5 +216,5 @@ fn unescaped(escape: &[u8]) -> Option<(u8, &[u8])> {
         b't' => b'\t',
         other => *other,
     };
-    Some((byte, behind))
+    Some((byte, after))
 }

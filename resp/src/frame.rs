@@ -223,14 +223,14 @@ impl Short {
 fn copy_start(place: &mut [u8; SHORT_BYTES], input: &[u8]) {
     match input.first_chunk() {
         Some(bytes) => *place = *bytes,
-        None => copy_end(place, input),
+        None => copy_short_input(place, input),
     }
 }
 
 /// Copies an input that is shorter than the room for a short reply.
 #[cold]
 #[inline(never)]
-fn copy_end(place: &mut [u8; SHORT_BYTES], input: &[u8]) {
+fn copy_short_input(place: &mut [u8; SHORT_BYTES], input: &[u8]) {
     for (place, byte) in place.iter_mut().zip(input) {
         *place = *byte;
     }

@@ -57,10 +57,10 @@ pub fn value(out: &mut BytesMut, value: Value<'_>, protocol: Protocol) {
 /// On the tape, parents come before their children, as in the encoded form. So this needs no recursion.
 fn tape(out: &mut BytesMut, mut entries: &[TapeEntry], frame: &[u8], protocol: Protocol) {
     while let Some((entry, rest)) = entries.split_first() {
-        let (children, behind) = rest.split_at(entry.span().min(rest.len()));
+        let (children, after) = rest.split_at(entry.span().min(rest.len()));
         entries = rest;
         match (entry.tag, protocol) {
-            (Tag::Attribute, Protocol::Resp2) => entries = behind,
+            (Tag::Attribute, Protocol::Resp2) => entries = after,
             (Tag::Attribute, Protocol::Resp3) => attribute(out, pairs(entry.len)),
             (Tag::Null, _) if entry.value == TapeEntry::NULL_ARRAY.value => {
                 null_array(out, protocol);

@@ -67,34 +67,34 @@ impl Scanner {
             }
             Step::Fail(kind, offset) => return Step::Fail(kind, offset),
         };
-        let behind = short.next;
+        let after = short.next;
         match content {
             LineValue::Boolean(truth) => {
-                self.add(TapeEntry::scalar(Tag::Boolean, u64::from(truth)), behind)
+                self.add(TapeEntry::scalar(Tag::Boolean, u64::from(truth)), after)
             }
-            LineValue::Count(tag, count) => self.counted(input, tag, count, behind),
+            LineValue::Count(tag, count) => self.counted(input, tag, count, after),
             LineValue::Integer(value) => self.add(
                 TapeEntry::scalar(Tag::Integer, value.cast_unsigned()),
-                behind,
+                after,
             ),
             LineValue::Null if input.get(self.at) == Some(&b'*') => {
-                self.add(TapeEntry::NULL_ARRAY, behind)
+                self.add(TapeEntry::NULL_ARRAY, after)
             }
-            LineValue::Null => self.add(TapeEntry::NULL, behind),
+            LineValue::Null => self.add(TapeEntry::NULL, after),
         }
     }
 
-    /// Handles a header with this count. `behind` is the position after the header.
+    /// Handles a header with this count. `after` is the position after the header.
     #[inline]
-    fn counted(&mut self, input: &[u8], tag: Tag, count: u64, behind: usize) -> Step<bool> {
+    fn counted(&mut self, input: &[u8], tag: Tag, count: u64, after: usize) -> Step<bool> {
         if tag.is_aggregate() {
             let slots = if tag.is_paired() { 2 } else { 1 };
             let opened = self
                 .nest
                 .open(tag, count.saturating_mul(slots), &self.limits);
-            self.step_over(opened, behind)
+            self.step_over(opened, after)
         } else {
-            self.text(input, tag, count, behind)
+            self.text(input, tag, count, after)
         }
     }
 
@@ -119,13 +119,13 @@ impl Scanner {
     /// Adds a text with a known length, if it is complete.
     pub(super) fn body(&mut self, input: &[u8], body: Body) -> Step<bool> {
         match line::ending(input, body.end()) {
-            Step::Whole(behind) => {
+            Step::Whole(after) => {
                 let separator = body.start.saturating_add(3);
                 if body.tag == Tag::Verbatim && input.get(separator) != Some(&b':') {
                     return Step::Fail(DecodeErrorKind::Verbatim, separator);
                 }
                 self.examine(2);
-                self.add(TapeEntry::text(body.tag, body.start, body.len), behind)
+                self.add(TapeEntry::text(body.tag, body.start, body.len), after)
             }
             Step::More => {
                 self.missing = body.missing_in(input);
@@ -170,20 +170,20 @@ impl Scanner {
         self.add(entry, cr + 2)
     }
 
-    /// Adds a complete value. `behind` is the position after it.
-    fn add(&mut self, entry: TapeEntry, behind: usize) -> Step<bool> {
+    /// Adds a complete value. `after` is the position after it.
+    fn add(&mut self, entry: TapeEntry, after: usize) -> Step<bool> {
         let whole = self.nest.add(entry);
-        self.step_over(Ok(whole), behind)
+        self.step_over(Ok(whole), after)
     }
 
-    /// Moves on to `behind`, if the value was valid.
+    /// Moves on to `after`, if the value was valid.
     #[inline]
-    fn step_over(&mut self, whole: Result<bool, DecodeErrorKind>, behind: usize) -> Step<bool> {
+    fn step_over(&mut self, whole: Result<bool, DecodeErrorKind>, after: usize) -> Step<bool> {
         match whole {
             Err(kind) => Step::Fail(kind, self.at),
-            Ok(_) if behind > self.limits.frame => Step::Fail(DecodeErrorKind::FrameLimit, self.at),
+            Ok(_) if after > self.limits.frame => Step::Fail(DecodeErrorKind::FrameLimit, self.at),
             Ok(whole) => {
-                self.at = behind;
+                self.at = after;
                 Step::Whole(whole)
             }
         }

@@ -84,7 +84,7 @@ impl Scanner {
                             b'>' => Tag::Push,
                             _ => break false,
                         };
-                        let Some((count, behind)) = count(head) else {
+                        let Some((count, header_len)) = count(head) else {
                             break false;
                         };
                         let children = count << u32::from(tag.is_paired());
@@ -102,7 +102,10 @@ impl Scanner {
                         } else {
                             TapeEntry::scalar(tag, 0)
                         };
-                        Some(Usual { entry, len: behind })
+                        Some(Usual {
+                            entry,
+                            len: header_len,
+                        })
                     }
                 }
             };
@@ -350,11 +353,11 @@ fn power_of_ten(exponent: u32) -> u64 {
 pub(super) fn double(head: u64) -> Option<Usual> {
     let text = head >> 8;
     let whole = word::digits(text);
-    let behind = text >> (8 * whole);
+    let after = text >> (8 * whole);
     if whole == 0 || (whole > 1 && text & 0xff == u64::from(b'0')) {
         return None;
     }
-    let point = u32::from(behind & 0xff == u64::from(b'.'));
+    let point = u32::from(after & 0xff == u64::from(b'.'));
     // the digits, with the point removed
     let before = (1 << (8 * whole)) - 1;
     let text = text & before | (text >> (8 * point)) & !before;
