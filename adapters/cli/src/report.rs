@@ -184,10 +184,10 @@ pub(crate) fn released(
     held: Duration,
     extensions: u64,
 ) -> Line {
-    let (verdict, words, until) = match part.told.verdict {
+    let (verdict, words, until) = match part.result.verdict {
         Verdict::ExpiredEarlier => {
             // without a loss, the nodes may only have delayed the release
-            let why = if was_key_gone(&part.told) {
+            let why = if was_key_gone(&part.result) {
                 "it was lost before that"
             } else {
                 "its lease had ended when the nodes executed the release"
@@ -208,7 +208,7 @@ pub(crate) fn released(
         }
         Verdict::Verified => ("verified", "verified".to_owned(), None),
     };
-    let nodes = answers_to(&part.told, is_mark, unconfirmed).into_iter();
+    let nodes = answers_to(&part.result, is_mark, unconfirmed).into_iter();
     let (texts, objects): (Vec<_>, Vec<_>) =
         nodes.map(|it| (it.text, it.fields.to_string())).unzip();
     let (keys, texts) = (&part.keys, texts.join(", "));
@@ -666,7 +666,7 @@ mod tests {
     }
 
     fn verdicts(part: &Part<Release>, is_mark: bool, unconfirmed: &[String]) -> Vec<Value> {
-        let answers = answers_to(&part.told, is_mark, unconfirmed);
+        let answers = answers_to(&part.result, is_mark, unconfirmed);
         let verdict = |line| object(line).get("verdict").unwrap().clone();
         answers.iter().map(verdict).collect()
     }
@@ -681,7 +681,7 @@ mod tests {
             ["unknown", "answered late"]
         );
         assert_eq!(verdicts(&part, false, &["other:1".into()]), ["unknown"; 2]);
-        part.told.verdict = Verdict::Verified;
+        part.result.verdict = Verdict::Verified;
         assert_eq!(verdicts(&part, false, &[]), ["confirmed"; 2]);
     }
 
@@ -760,7 +760,7 @@ mod tests {
     async fn a_release_is_one_line_and_json_says_the_same() {
         let (mut part, [a, b]) = release_on_two_nodes(false).await;
         let mut line = |verdict| {
-            part.told.verdict = verdict;
+            part.result.verdict = verdict;
             released(&part, false, &[], Duration::from_secs(2), 4)
         };
         let text =

@@ -225,7 +225,7 @@ async fn session(
             let release = guard.finish(rest).await;
             let mut is_marked = true;
             for part in &release.parts {
-                is_marked &= job.is_marked(&part.told, done, rest).await;
+                is_marked &= job.is_marked(&part.result, done, rest).await;
             }
             (release, is_marked, MARK_MISSING)
         }
@@ -242,7 +242,7 @@ async fn session(
         return Ok(Exit::LOST);
     };
     let mut parts = release.parts.iter();
-    match parts.find(|it| report::was_key_gone(&it.told)) {
+    match parts.find(|it| report::was_key_gone(&it.result)) {
         Some(Part { keys, .. }) => Err(Failed::new(
             Exit::LOST,
             format_args!(

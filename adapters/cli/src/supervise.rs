@@ -149,7 +149,7 @@ impl Supervisor {
                 biased;
                 // a loss comes first, so that the keeper knows it before `Go`
                 part = &mut until_lost, if lost.is_none() => {
-                    let until = part.told.valid_until.min(guard.valid_until());
+                    let until = part.result.valid_until.min(guard.valid_until());
                     let now = Moment::now();
                     self.keeper.tell(&ToKeeper::Deadline(rule.lost(now, now.at(until)))).await;
                     lost = Some(part);
@@ -338,10 +338,10 @@ fn lost_while(ended: CommandEnded, guard: &MultiGuard, lost: Option<Part<Lost>>)
     let suspended = ended.ending == Some(Ending::Suspended);
     let by_deadline = suspended || ended.ending == Some(Ending::Deadline);
     let in_time = |part: &Part<Lost>| {
-        part.told.cause == LostCause::Expired && dead_at < part.told.valid_until && !by_deadline
+        part.result.cause == LostCause::Expired && dead_at < part.result.valid_until && !by_deadline
     };
     let (keys, cause, valid_until) = match lost.filter(|part| !in_time(part)) {
-        Some(Part { keys, told, .. }) => (keys, Some(told.cause), told.valid_until),
+        Some(Part { keys, result, .. }) => (keys, Some(result.cause), result.valid_until),
         None if by_deadline || dead_at >= guard.valid_until() => {
             let ends_first = guard.parts().iter().min_by_key(|part| part.remaining())?;
             (ends_first.keys().clone(), None, ends_first.valid_until())

@@ -100,10 +100,10 @@ pub struct AllOrNothing {
     try_took: Duration,
     /// The state of the random number generator.
     random: u64,
-    parts: Vec<Standing>,
+    parts: Vec<PartStatus>,
     /// The parts of the present batch that the caller tries once. It waits for the part at the `end` of this range.
     tried: Range<usize>,
-    phase: OverallState,
+    phase: CallerPhase,
     /// How many times all parts were released.
     retreats: u32,
     steps: VecDeque<PartStep>,
@@ -147,7 +147,7 @@ pub enum Refused {
 
 /// The state of a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Standing {
+enum PartStatus {
     Asked,
     Granted,
     Idle,
@@ -155,7 +155,7 @@ enum Standing {
 
 /// The state of the whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum OverallState {
+enum CallerPhase {
     /// The caller asks for the parts that it does not hold.
     Gathering { since: Instant },
     /// The caller has got the last step.
@@ -192,9 +192,9 @@ impl AllOrNothing {
             hold_for: patience,
             try_took: Duration::ZERO,
             random: seed,
-            parts: vec![Standing::Idle; parts],
+            parts: vec![PartStatus::Idle; parts],
             tried: 0..0,
-            phase: OverallState::Over,
+            phase: CallerPhase::Over,
             retreats: 0,
             steps: VecDeque::new(),
             now,
@@ -210,27 +210,27 @@ impl AllOrNothing {
     /// A part was granted.
     pub fn handle_granted(&mut self, now: Instant, part: usize) {
         self.advance(now);
-        if self.standing(part) != Standing::Asked {
+        if self.status(part) != PartStatus::Asked {
             return;
         }
-        self.set(part, Standing::Granted);
+        self.set(part, PartStatus::Granted);
         self.gather();
     }
 
     /// A part was refused, or a granted part was lost. This does nothing after [`PartStep::Acquired`].
     pub fn handle_refused(&mut self, now: Instant, part: usize, refused: Refused) {
         self.advance(now);
-        if self.phase == OverallState::Over || self.standing(part) == Standing::Idle {
+        if self.phase == CallerPhase::Over || self.status(part) == PartStatus::Idle {
             return;
         }
-        self.set(part, Standing::Idle);
+        self.set(part, PartStatus::Idle);
         if refused == Refused::ForNow && self.tried.contains(&part) {
             self.give_back_from(part);
             self.tried.end = part;
-            self.phase = OverallState::Gathering { since: self.now };
+            self.phase = CallerPhase::Gathering { since: self.now };
             return self.ask(part, self.short_wait());
         }
-        let waited_for = self.phase == OverallState::Waiting { part };
+        let waited_for = self.phase == CallerPhase::Waiting { part };
         let is_final = match refused {
             Refused::ForGood => true,
             Refused::ForNow => waited_for || self.wait == Wait::Try,
@@ -246,8 +246,8 @@ impl AllOrNothing {
             return;
         }
         match self.phase {
-            OverallState::Gathering { .. } => {
-                let is_asked = |standing: &Standing| *standing == Standing::Asked;
+            CallerPhase::Gathering { .. } => {
+                let is_asked = |status: &PartStatus| *status == PartStatus::Asked;
                 if let Some(silent) = self.parts.iter().position(is_asked) {
                     if !self.waits_for_others() {
                         self.patience = self.patience.saturating_mul(2);
@@ -255,11 +255,11 @@ impl AllOrNothing {
                     self.retreat(silent, false);
                 }
             }
-            OverallState::Pausing { refused, .. } if self.is_late() => {
+            CallerPhase::Pausing { refused, .. } if self.is_late() => {
                 self.end(PartStep::Failed { part: refused });
             }
-            OverallState::Pausing { next, .. } => self.wait_for(next),
-            OverallState::Over | OverallState::Waiting { .. } => {}
+            CallerPhase::Pausing { next, .. } => self.wait_for(next),
+            CallerPhase::Over | CallerPhase::Waiting { .. } => {}
         }
     }
 
@@ -287,12 +287,12 @@ impl AllOrNothing {
     /// When the phase ends, if it has a fixed end.
     fn due(&self) -> Option<Instant> {
         let due = match self.phase {
-            OverallState::Gathering { .. } if self.wait == Wait::Try => Instant::NEVER,
-            OverallState::Gathering { since } => {
+            CallerPhase::Gathering { .. } if self.wait == Wait::Try => Instant::NEVER,
+            CallerPhase::Gathering { since } => {
                 since + self.at_most_half_of_rest(since, self.hold_for)
             }
-            OverallState::Over | OverallState::Waiting { .. } => Instant::NEVER,
-            OverallState::Pausing { until, .. } => until,
+            CallerPhase::Over | CallerPhase::Waiting { .. } => Instant::NEVER,
+            CallerPhase::Pausing { until, .. } => until,
         };
         Some(due).filter(|due| *due != Instant::NEVER)
     }
@@ -331,17 +331,17 @@ impl AllOrNothing {
 
     /// Asks for the parts that are neither held nor requested, unless all parts are held.
     fn gather(&mut self) {
-        if self.parts.iter().all(|it| *it == Standing::Granted) {
+        if self.parts.iter().all(|it| *it == PartStatus::Granted) {
             self.end(PartStep::Acquired);
             return;
         }
-        if !matches!(self.phase, OverallState::Gathering { .. }) || self.waits_for_others() {
-            self.phase = OverallState::Gathering { since: self.now };
+        if !matches!(self.phase, CallerPhase::Gathering { .. }) || self.waits_for_others() {
+            self.phase = CallerPhase::Gathering { since: self.now };
         }
         if self.waits_for_others() {
             self.next_batch();
             self.try_missing(0..self.tried.end);
-            if self.standing(self.tried.end) == Standing::Idle {
+            if self.status(self.tried.end) == PartStatus::Idle {
                 self.ask(self.tried.end, self.short_wait());
             }
         } else if self.wait == Wait::Try && self.after_granted() == 0 {
@@ -354,7 +354,7 @@ impl AllOrNothing {
     /// Goes on to the next batch, if all parts of the present one are granted.
     fn next_batch(&mut self) {
         let (first, waited_for, last) = (self.tried.start, self.tried.end, self.parts.len() - 1);
-        let has_all = (first..=waited_for).all(|it| self.standing(it) == Standing::Granted);
+        let has_all = (first..=waited_for).all(|it| self.status(it) == PartStatus::Granted);
         if has_all && waited_for < last {
             let count = 1 + self.tried.len() * GROWTH;
             self.tried = waited_for + 1..last.min(waited_for + 1 + count);
@@ -364,7 +364,7 @@ impl AllOrNothing {
     /// Tries each of these parts once, unless it is held or requested.
     fn try_missing(&mut self, parts: Range<usize>) {
         for part in parts {
-            if self.standing(part) == Standing::Idle {
+            if self.status(part) == PartStatus::Idle {
                 self.ask(part, Wait::Try);
             }
         }
@@ -377,18 +377,18 @@ impl AllOrNothing {
 
     /// The part after the last granted one.
     fn after_granted(&self) -> usize {
-        let last = self.parts.iter().rposition(|it| *it == Standing::Granted);
+        let last = self.parts.iter().rposition(|it| *it == PartStatus::Granted);
         last.map_or(0, |last| last + 1)
     }
 
     fn wait_for(&mut self, part: usize) {
-        self.phase = OverallState::Waiting { part };
+        self.phase = CallerPhase::Waiting { part };
         self.tried = part..part;
         self.ask(part, self.wait);
     }
 
     fn ask(&mut self, part: usize, wait: Wait) {
-        self.set(part, Standing::Asked);
+        self.set(part, PartStatus::Asked);
         self.steps.push_back(PartStep::Ask { part, wait });
     }
 
@@ -402,8 +402,8 @@ impl AllOrNothing {
             return;
         }
         let answered_in = match self.phase {
-            OverallState::Gathering { since } => self.now.duration_since(since),
-            OverallState::Over | OverallState::Pausing { .. } | OverallState::Waiting { .. } => {
+            CallerPhase::Gathering { since } => self.now.duration_since(since),
+            CallerPhase::Over | CallerPhase::Pausing { .. } | CallerPhase::Waiting { .. } => {
                 Duration::ZERO
             }
         };
@@ -418,7 +418,7 @@ impl AllOrNothing {
         if until == self.now {
             self.wait_for(next);
         } else {
-            self.phase = OverallState::Pausing {
+            self.phase = CallerPhase::Pausing {
                 refused: part,
                 next,
                 until,
@@ -429,8 +429,8 @@ impl AllOrNothing {
     /// Releases or cancels the parts from the `first` one on.
     fn give_back_from(&mut self, first: usize) {
         for part in first..self.parts.len() {
-            if self.standing(part) != Standing::Idle {
-                self.set(part, Standing::Idle);
+            if self.status(part) != PartStatus::Idle {
+                self.set(part, PartStatus::Idle);
                 self.steps.push_back(PartStep::GiveBack { part });
             }
         }
@@ -457,18 +457,18 @@ impl AllOrNothing {
     }
 
     fn end(&mut self, last: PartStep) {
-        self.phase = OverallState::Over;
+        self.phase = CallerPhase::Over;
         self.steps.push_back(last);
     }
 
     /// The state of a part; idle if there is no such part.
-    fn standing(&self, part: usize) -> Standing {
-        self.parts.get(part).copied().unwrap_or(Standing::Idle)
+    fn status(&self, part: usize) -> PartStatus {
+        self.parts.get(part).copied().unwrap_or(PartStatus::Idle)
     }
 
-    fn set(&mut self, part: usize, standing: Standing) {
+    fn set(&mut self, part: usize, status: PartStatus) {
         if let Some(known) = self.parts.get_mut(part) {
-            *known = standing;
+            *known = status;
         }
     }
 }

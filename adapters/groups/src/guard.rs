@@ -72,7 +72,7 @@ impl MultiGuard {
             extended.map_err(|error| Part::of(guard, error))
         };
         let extended = self.run(join_all(self.parts.iter().map(extend))).await;
-        let extended = extended.map_err(|lost| lost.with(ExtendError::Lost(lost.told)))?;
+        let extended = extended.map_err(|lost| lost.with(ExtendError::Lost(lost.result)))?;
         let extended: Result<Vec<Instant>, _> = extended.into_iter().collect();
         extended.map(|_| self.valid_until())
     }
@@ -154,24 +154,24 @@ pub struct Part<T> {
     /// The shard of the part, if it has one.
     pub shard: Option<Arc<str>>,
     /// The result.
-    pub told: T,
+    pub result: T,
 }
 
 impl<T> Part<T> {
-    fn of(guard: &Guard, told: T) -> Self {
+    fn of(guard: &Guard, result: T) -> Self {
         Self {
             keys: guard.keys().clone(),
             shard: guard.shard().cloned(),
-            told,
+            result,
         }
     }
 
     /// Another result for the same part.
-    fn with<U>(&self, told: U) -> Part<U> {
+    fn with<U>(&self, result: U) -> Part<U> {
         Part {
             keys: self.keys.clone(),
             shard: self.shard.clone(),
-            told,
+            result,
         }
     }
 }
@@ -182,7 +182,7 @@ impl<T: fmt::Display> fmt::Display for Part<T> {
         if let Some(shard) = &self.shard {
             write!(f, " of shard {shard:?}")?;
         }
-        write!(f, ": {}", self.told)
+        write!(f, ": {}", self.result)
     }
 }
 
@@ -200,7 +200,7 @@ impl Future for MultiLostFuture {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Part<Lost>> {
         for part in &mut self.parts {
-            if let Poll::Ready(lost) = Pin::new(&mut part.told).poll(cx) {
+            if let Poll::Ready(lost) = Pin::new(&mut part.result).poll(cx) {
                 return Poll::Ready(part.with(lost));
             }
         }
@@ -222,10 +222,10 @@ pub struct MultiRelease {
 
 impl MultiRelease {
     fn new(parts: Vec<Part<Release>>) -> Self {
-        let verdicts = parts.iter().map(|part| part.told.verdict);
+        let verdicts = parts.iter().map(|part| part.result.verdict);
         Self {
             verdict: verdicts.fold(Verdict::Verified, worse),
-            lost: parts.iter().find_map(|it| Some(it.with(it.told.lost?))),
+            lost: parts.iter().find_map(|it| Some(it.with(it.result.lost?))),
             parts,
         }
     }

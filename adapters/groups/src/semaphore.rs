@@ -43,7 +43,7 @@ const STEP: Duration = Duration::from_millis(500);
 ///
 /// Each queue costs traffic: the waiter renews its place there, and gets a message for each release. Without a limit, this
 /// traffic would overload the clients when permits change hands quickly.
-const MOST: usize = 8;
+const MOST_QUEUES: usize = 8;
 
 /// How long a caller stays in a queue that it visits.
 const VISIT: Duration = Duration::from_secs(4);
@@ -217,7 +217,7 @@ impl Semaphore {
             waits_for.store(permits.len() - others.len(), Ordering::Relaxed);
             match select(waiting, select(search.as_mut(), &mut step)).await {
                 Either::Left((((decided, permit), _, mut still), _)) => {
-                    let is_still_full = |it| is_full(it) && skipped.len() == MOST;
+                    let is_still_full = |it| is_full(it) && skipped.len() == MOST_QUEUES;
                     if matches!(&decided, Err(it) if *it == AcquireError::Closed || is_still_full(it))
                     {
                         gone.push(permit.client());
@@ -243,7 +243,7 @@ impl Semaphore {
                         Err(error @ AcquireError::Unreachable { .. }) => outage = Some(error),
                         Err(error @ AcquireError::Contended { .. }) => contended = Some(error),
                         Err(error) if !error.is_final() => outage = outage.or(Some(error)),
-                        Err(error) if is_full(&error) && skipped.len() < MOST => {
+                        Err(error) if is_full(&error) && skipped.len() < MOST_QUEUES => {
                             skipped.push(permit);
                         }
                         Err(_) => {}
@@ -255,7 +255,7 @@ impl Semaphore {
                     let mut all = still.into_inner();
                     if !left().is_zero() {
                         all.extend(skipped.drain(..).map(|it| wait(&it, true)));
-                        let more = all.len().min(MOST.saturating_sub(all.len()));
+                        let more = all.len().min(MOST_QUEUES.saturating_sub(all.len()));
                         all.extend(others.by_ref().take(more).map(|it| wait(it, true)));
                     }
                     waiting = select_all(all);
@@ -274,10 +274,10 @@ async fn wait_for(
     left: impl Fn() -> Duration,
     is_waiting: bool,
 ) -> Result<Guard, AcquireError> {
-    let may_pass = |error: &AcquireError| !error.is_final() || is_waiting && is_full(error);
+    let is_temporary = |error: &AcquireError| !error.is_final() || is_waiting && is_full(error);
     loop {
         match acquire_in_time(permit.clone(), left()).await {
-            Err(error) if may_pass(&error) && !left().is_zero() => {
+            Err(error) if is_temporary(&error) && !left().is_zero() => {
                 _ = sleep_on(permit, PAUSE.min(left())).await;
             }
             decided => return decided,
@@ -303,14 +303,14 @@ async fn search(permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
     let mut refused_at_once = 0;
     for tried in 0.. {
         let first = waits_for.load(Ordering::Relaxed);
-        tries.waiting.retain(|(number, _)| *number >= first);
+        tries.untried.retain(|(number, _)| *number >= first);
         if tries.are_done() {
             break;
         }
         if tried == permits.len() {
             // Go on at a random permit. Callers begin at neighbouring permits, so they would try the same ones at the same time.
-            let start = permits.first().copied().map_or(0, random) % tries.waiting.len().max(1);
-            tries.waiting.rotate_left(start);
+            let start = permits.first().copied().map_or(0, random) % tries.untried.len().max(1);
+            tries.untried.rotate_left(start);
         }
         if tried >= permits.len() || refused_at_once == MOST_WITHOUT_PAUSE {
             refused_at_once = 0;
@@ -321,7 +321,7 @@ async fn search(permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
             Some((_, Ok(guard))) => return guard,
             Some((permit, Err(error))) => {
                 refused_at_once += usize::from(error.is_final());
-                tries.waiting.push_back(permit);
+                tries.untried.push_back(permit);
             }
             None => {}
         }
@@ -329,11 +329,11 @@ async fn search(permits: &[&Request], waits_for: &AtomicUsize) -> Guard {
     pending().await
 }
 
-/// Joins the queues of the permits beyond the first [`MOST`], one after the other. A single try hardly ever gets a permit that has
+/// Joins the queues of the permits beyond the first [`MOST_QUEUES`], one after the other. A single try hardly ever gets a permit that has
 /// waiters, or whose holder asks for it again right after each release.
 async fn visit(permits: &[&Request]) -> Guard {
     let mut pause = VISIT;
-    for permit in permits.iter().skip(MOST).cycle() {
+    for permit in permits.iter().skip(MOST_QUEUES).cycle() {
         sleep(permits, pause).await;
         if let Ok(guard) = (*permit).clone().acquire_within(VISIT).await {
             return guard;
@@ -382,11 +382,11 @@ async fn first_free(permits: &[&Request]) -> Result<Guard, AcquireError> {
                 if lacks_replicas(&error) {
                     // each other permit on these nodes would wait for the same replicas
                     let nodes = nodes_of(permit);
-                    tries.waiting.retain(|(_, it)| nodes_of(it) != nodes);
+                    tries.untried.retain(|(_, it)| nodes_of(it) != nodes);
                 } else if is_full(&error) || error == AcquireError::Closed {
                     // this client would refuse each other permit at once, and block the thread meanwhile
                     let client = permit.client();
-                    tries.waiting.retain(|(_, it)| it.client() != client);
+                    tries.untried.retain(|(_, it)| it.client() != client);
                 }
                 last = max_by_key(last, error, rank);
             }
@@ -410,20 +410,20 @@ type Permit<'a> = (usize, &'a Request);
 
 /// Single tries for one permit after the other. While a try is slow, permits on other nodes go first.
 struct Tries<'a> {
-    waiting: VecDeque<Permit<'a>>,
+    untried: VecDeque<Permit<'a>>,
     open: Vec<(Permit<'a>, BoxFuture<'static, Result<Guard, AcquireError>>)>,
 }
 
 impl<'a> Tries<'a> {
     fn new(permits: &[&'a Request]) -> Self {
         Self {
-            waiting: permits.iter().copied().enumerate().collect(),
+            untried: permits.iter().copied().enumerate().collect(),
             open: Vec::new(),
         }
     }
 
     fn are_done(&self) -> bool {
-        self.waiting.is_empty() && self.open.is_empty()
+        self.untried.is_empty() && self.open.is_empty()
     }
 
     /// Tries the next permit whose nodes have no open try. Returns the first try that ends within `patience`.
@@ -434,10 +434,10 @@ impl<'a> Tries<'a> {
     ) -> Option<(Permit<'a>, Result<Guard, AcquireError>)> {
         let busy: Vec<_> = self.open.iter().map(|((_, it), _)| nodes_of(it)).collect();
         let idle = self
-            .waiting
+            .untried
             .iter()
             .position(|(_, it)| busy.is_empty() || !busy.contains(&nodes_of(it)));
-        if let Some(permit) = idle.and_then(|place| self.waiting.remove(place)) {
+        if let Some(permit) = idle.and_then(|place| self.untried.remove(place)) {
             self.open
                 .push((permit, Box::pin(permit.1.clone().try_acquire())));
         }

@@ -868,7 +868,7 @@ fn the_renewal_of_a_lock_of_parts_reports_a_loss_at_once() {
     world.delete(1, "b");
     let began = world.time();
     let failed = world.run(async move { guard.extend(SECOND * 10).await.unwrap_err() });
-    assert_matches!(failed.told, ExtendError::Lost(_), "{failed}");
+    assert_matches!(failed.result, ExtendError::Lost(_), "{failed}");
     assert_eq!(failed.keys.first(), "b");
     assert!(world.time() < began + SECOND / 2);
 }

@@ -42,17 +42,17 @@ pub fn losing_one_part_loses_the_whole_lock(adapter: &dyn Adapter) {
     fleets[1][0].resume();
     assert_eq!(lost.shard.as_deref(), Some("shard-1"));
     assert!(lost.keys.iter().eq(["key-1", "key-3"]));
-    assert_eq!(lost.told.cause, LostCause::Expired);
+    assert_eq!(lost.result.cause, LostCause::Expired);
     // the client may have sent another extension
-    assert!(lost.told.valid_until >= until && told < lost.told.valid_until + HANG / 4);
+    assert!(lost.result.valid_until >= until && told < lost.result.valid_until + HANG / 4);
     assert!(!guard.is_held() && guard.remaining().is_zero());
     assert!(guard.parts()[0].is_held(), "the other shard is well");
     let extend = block_on(guard.extend(long)).unwrap_err();
     assert_eq!(extend.shard, lost.shard);
-    assert_eq!(extend.told, ExtendError::Lost(lost.told));
+    assert_eq!(extend.result, ExtendError::Lost(lost.result));
     let release = block_on(guard.release());
     assert_eq!(release.verdict, Verdict::ExpiredEarlier);
-    let verdicts: Vec<_> = release.parts.iter().map(|it| it.told.verdict).collect();
+    let verdicts: Vec<_> = release.parts.iter().map(|it| it.result.verdict).collect();
     assert_eq!(verdicts, [Verdict::Verified, Verdict::ExpiredEarlier]);
     assert!(
         release
