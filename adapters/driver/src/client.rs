@@ -60,7 +60,7 @@ impl Client {
 
     /// Starts a request for the lock `key`.
     ///
-    /// `:` and other characters have no special meaning in a key.
+    /// A key must not begin with `quorlock:` or contain `:quorlock-queue`. Apart from that, `:` has no special meaning.
     pub fn lock(&self, key: impl AsRef<[u8]>) -> Request {
         Request::new(Arc::clone(&self.handle), Ok(owned(key).into()))
     }

@@ -34,7 +34,8 @@ impl Acquisition {
     }
 
     /// The reason and the problems to report for a round that was lost for this `reason`. A round that looks `Contended` is
-    /// reported as `Unreachable` if each quorum needs a node that has lately had too few replicas, or one that has failed or stalled.
+    /// reported as `Unreachable` if each quorum needs a node that has lately had too few replicas. The same holds if each
+    /// quorum needs a node that has failed or stalled.
     fn explain(
         &self,
         cx: &Context,

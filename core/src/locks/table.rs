@@ -22,7 +22,7 @@ const RENEWAL_SPACING: Duration = Duration::from_micros(100);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Table {
     pub(super) entries: Slab<TableEntry>,
-    /// In a slab of their own, because an acquisition is twice as large as a lease, and most of them end soon.
+    /// In a slab of their own, because an acquisition is much larger than a lease, and most of them end soon.
     acquisitions: Slab<Acquisition>,
     /// Locks that are [`Position::Alone`], by the checksum of their keys. Its first byte selects the list, and each entry has the
     /// second byte and the index of the lock. Empty lists stay, so that later locks reuse their memory. A single map would
