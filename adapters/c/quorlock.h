@@ -117,7 +117,8 @@ ptrdiff_t quorlock_write(struct quorlock *client, uint64_t conn,
 
 /* Report what has happened to a connection. Pass each received byte exactly once. Other reports may be repeated, and the client
  * ignores reports about closed connections. `reason` is for quorlock_problem, and may be NULL. If you call quorlock_disconnected,
- * close the socket yourself: QUORLOCK_DISCONNECT may still follow for it, but usually does not. */
+ * close the socket yourself: QUORLOCK_DISCONNECT may still follow for it, but usually does not.
+ * Read `now` after you have read the bytes. With an older time, the server's clock seems to jump, and the node stops voting. */
 void quorlock_connected(struct quorlock *client, uint64_t now, uint64_t conn);
 void quorlock_received(struct quorlock *client, uint64_t now, uint64_t conn, const uint8_t *bytes, size_t len);
 void quorlock_writable(struct quorlock *client, uint64_t conn);

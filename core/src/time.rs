@@ -20,8 +20,8 @@ use core::time::Duration;
 /// * It does not step forward unless that time has really passed. So a wall clock does not fit. After a step, leases and
 ///   timeouts end early. If the server's clock steps too, a quarantine also ends early, and two clients may hold a lock. If only your
 ///   clock steps, the client notices that ([`QuarantineCause::ClockFellBehind`](crate::QuarantineCause)).
-/// * It counts nanoseconds. [`since_origin`](Self::since_origin) takes a `Duration`, so that you can't confuse units. If the
-///   clock is too slow, the clocks of the servers seem to jump forward
+/// * It runs at the right speed, and ticks at least once a millisecond. [`since_origin`](Self::since_origin) takes a `Duration`, so
+///   that you can't confuse units. If the clock is too slow or too coarse, the clocks of the servers seem to jump forward
 ///   ([`QuarantineCause::ClockJumped`](crate::QuarantineCause)), but the client only notices that when servers answer.
 ///
 /// Arithmetic saturates. So a deadline of `Duration::MAX` means "never", and nothing panics (`std::time::Instant + Duration::MAX`

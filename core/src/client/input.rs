@@ -27,6 +27,9 @@ use crate::wire::server_error::{ServerError, printable};
 
 impl CoreClient {
     /// Handles bytes from a connection, in pieces of any length. Bytes from a connection that was replaced are ignored.
+    ///
+    /// Read `now` after you have read the bytes. With an older time, the clock of the server seems to have jumped forward, and the
+    /// node goes into quarantine.
     pub fn handle_input(&mut self, now: Instant, conn: Conn, bytes: &[u8]) {
         let (now, node) = (self.locks.advance(now), conn.node());
         let in_use = |link: &&mut Link| {
