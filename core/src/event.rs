@@ -44,7 +44,7 @@ impl LockId {
 pub enum Event {
     /// A quorum granted the lock.
     Acquired(Acquired),
-    /// The lock was not acquired, and nothing is held.
+    /// The lock was not acquired, and nothing is held. Go on polling: the client may still have to release some votes.
     AcquireFailed(AcquireFailed),
     /// The client is closed, as [`close`](crate::CoreClient::close) has requested.
     Closed(Closed),
