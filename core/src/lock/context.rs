@@ -378,7 +378,8 @@ impl Context {
             until: self.now,
         };
         let keys_end = self.keys_end(self.config.max_ttl);
-        let mut release = PendingRelease::new(keys, owner, on, on.len(), keys_end, window);
+        let needed = self.group(&keys, on).needed;
+        let mut release = PendingRelease::new(keys, owner, on, needed, keys_end, window);
         // Send `EVAL`, not `EVALSHA`. After `NOSCRIPT`, the caller's next command would run before the release. And the client
         // never repeats a release that deletes a mark.
         release.sends_script = true;

@@ -2144,6 +2144,26 @@ fn unlock_reaches_a_node_that_comes_back() {
     assert_eq!(world.command(Operation::Release).to, nodes(&[2]));
 }
 
+/// Under load, the client stops repeating a release only on a minority. Otherwise the owner would keep its quorum.
+#[test]
+fn a_busy_client_repeats_an_unlock_that_a_majority_has_refused() {
+    let mut config = config(3);
+    (config.limits.locks, config.limits.in_flight) = (4, 8);
+    let mut world = World::with(&config);
+    for _ in 0..6 {
+        world.set.unlock(world.now, "other", other_owner()).unwrap();
+        world.command(Operation::Release);
+    }
+    world.set.unlock(world.now, "key", other_owner()).unwrap();
+    let release = world.command(Operation::Release);
+    world.answer(0, &release, Said::Done);
+    for node in [1, 2] {
+        world.answer(node, &release, failed("BUSY a script runs"));
+    }
+    run_to(&mut world, 900);
+    assert_eq!(world.command(Operation::Release).to, nodes(&[1, 2]));
+}
+
 /// A node that is down keeps each of these releases pending for more than a minute.
 #[test]
 fn unlocks_cannot_pile_up_releases_without_limit() {
