@@ -454,7 +454,8 @@ impl CoreClient {
         self.locks.cancel(now, lock);
     }
 
-    /// See [`Locks::close`]. After [`Event::Closed`] every node is disconnected.
+    /// See [`Locks::close`]. After [`Event::Closed`] every node is disconnected. But [`problem`](Self::problem) and
+    /// [`warning`](Self::warning) keep their last values, so that you can still explain an unconfirmed release.
     pub fn close(&mut self, now: Instant, deadline: Instant) {
         self.locks.close(now, deadline);
     }
