@@ -262,11 +262,9 @@ impl Tls {
                     "the server hung up in the TLS handshake: it may have too many clients ({error})"
                 )))
             }
-            Err(error) if matches!(cause(&error), Some(Error::InvalidMessage(_))) => {
-                Err(io::Error::other(format!(
-                    "no TLS connection to the server: this port does not speak TLS: {advice} ({error})"
-                )))
-            }
+            Err(error) if matches!(cause(&error), Some(Error::InvalidMessage(_))) => Err(
+                no_connection(&format!("this port does not speak TLS: {advice} ({error})")),
+            ),
             Err(error) => Err(explained(error)),
         }
     }
@@ -405,8 +403,6 @@ fn explained(error: io::Error) -> io::Error {
     let Some(cause) = cause(&error) else {
         return error;
     };
-    let no_connection =
-        |words: &str| io::Error::other(format!("no TLS connection to the server: {words}"));
     let words = match cause {
         Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
@@ -476,6 +472,10 @@ fn explained(error: io::Error) -> io::Error {
         _ => return error,
     };
     no_connection(&format!("{words} ({cause})"))
+}
+
+fn no_connection(words: &str) -> io::Error {
+    io::Error::other(format!("no TLS connection to the server: {words}"))
 }
 
 /// The error of rustls inside this one, if there is one.
