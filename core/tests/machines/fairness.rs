@@ -18,6 +18,7 @@ use quorlock_core::{
 use crate::support::told::{CHANNEL, asks_by};
 use crate::support::{
     Command, Said, TTL, World, acquired, both, config, failed, failure, held, millis, node, nodes,
+    other_owner,
 };
 
 const PLACE: u64 = 1_000;
@@ -567,10 +568,6 @@ fn the_streak_of_a_cancelled_waiter_leaves_room_for_the_next_one() {
     let first = run_with_failures(&mut world, millis(100), |_| true);
     let last = run_with_failures(&mut world, millis(8_000), |_| true);
     assert_ne!(turn(&last), turn(&first));
-}
-
-fn other_owner() -> Owner {
-    Owner::new(ClientId::from_random(*b"some other child"), 1)
 }
 
 /// Starts to adopt the key of another client.

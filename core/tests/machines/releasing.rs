@@ -7,14 +7,14 @@ use bytes::BytesMut;
 use quorlock_core::commands::{Instruction, Operation, ServerInfo};
 use quorlock_core::event::{AcquireFailure, Closed, Verdict};
 use quorlock_core::{
-    AcquireRequest, ClientId, Detached, Event, Fencing, Instant, LockId, NodeId, Owner, Problem,
+    AcquireRequest, Detached, Event, Fencing, Instant, LockId, NodeId, Owner, Problem,
     RequestError, RestartCheck, ServerError, Ttl, UnknownLock, Wait,
 };
 
 use crate::support::told::{free, waiting};
 use crate::support::{
     Command, EPOCH, Said, TTL, VALIDITY, World, acquired, at, both, clock, config, encoded, failed,
-    failure, guarded, held, millis, node, nodes, released, run_to, up,
+    failure, guarded, held, millis, node, nodes, other_owner, released, run_to, up,
 };
 
 #[test]
@@ -1393,10 +1393,6 @@ fn a_waiter_behind_an_adoption_does_not_report_an_outage() {
     world.set.handle_timeout(at(1));
     let reason = failure(world.event()).reason;
     assert_matches!(reason, AcquireFailure::Contended { .. });
-}
-
-fn other_owner() -> Owner {
-    Owner::new(ClientId::from_random(*b"some other child"), 1)
 }
 
 #[test]

@@ -203,6 +203,10 @@ pub(crate) fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
+pub(crate) fn other_owner() -> Owner {
+    Owner::new(ClientId::from_random(*b"some other child"), 1)
+}
+
 pub(crate) fn held(left: u64) -> Said {
     Said::HeldByOther(Some(millis(left)))
 }
