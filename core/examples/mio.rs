@@ -102,10 +102,17 @@ fn drive(
             };
             // a socket is writable after a failed connect too; the read then has the reason
             if event.is_writable() && !event.is_error() {
+                // a command is one small write that must not wait for the next one
+                let _ = socket.set_nodelay(true);
                 client.handle_connected(clock.now(), conn);
                 client.handle_writable(conn);
             }
-            loop {
+            for reads in 0.. {
+                // a node that sends without end must not stop the loop; mio reports the rest after `reregister`
+                if reads == 64 {
+                    poll.registry().reregister(socket, event.token(), BOTH)?;
+                    break;
+                }
                 let end = match socket.read(&mut bytes) {
                     Ok(len @ 1..) => {
                         client.handle_input(clock.now(), conn, &bytes[..len]);

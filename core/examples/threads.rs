@@ -1,5 +1,5 @@
-//! The core in threads of one's own, with nothing but `std`: one thread owns the client, and each connection has one that
-//! reads and one that writes.
+//! A loop with threads that needs only `std`. One thread owns the client. Each connection has one thread that reads, and one that
+//! writes.
 //!
 //! `cargo run -p quorlock-core --example threads -- FILE TIMES HOLD_MS LEASE_MS HOST:PORT [HOST:PORT ...]`
 #![allow(
@@ -15,12 +15,15 @@ use core::time::Duration;
 use std::collections::HashMap;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::thread;
 
 use counter::{Failure, Order, Work};
 use quorlock_clock::Clock;
 use quorlock_core::{Conn, CoreClient, Event, Output};
+
+/// The capacity of the loop's inbox. If a node sends without end, its reader has to wait, and the loop still renews its locks.
+const INBOX: usize = 256;
 
 /// What other threads tell the loop.
 enum News {
@@ -51,7 +54,7 @@ impl Drop for Writer {
 }
 
 /// Connects, then reads to the end.
-fn read(conn: Conn, address: &str, news: &Sender<News>) -> Result<!, io::Error> {
+fn read(conn: Conn, address: &str, news: &SyncSender<News>) -> Result<!, io::Error> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
     // an error means that the loop has ended
@@ -74,7 +77,7 @@ fn main() -> Result<(), Failure> {
         work.nodes.clone(),
         CoreClient::new(work.config()?, clock.now())?,
     );
-    let ((news, inbox), (told, events)) = (channel(), channel());
+    let ((news, inbox), (told, events)) = (sync_channel(INBOX), channel());
     let orders = news.clone();
     thread::spawn(move || {
         let Err(error) = drive(client, clock, &nodes, (&news, &inbox), &told);
@@ -90,7 +93,7 @@ fn drive(
     mut client: CoreClient,
     clock: Clock,
     nodes: &[String],
-    (news, inbox): (&Sender<News>, &Receiver<News>),
+    (news, inbox): (&SyncSender<News>, &Receiver<News>),
     told: &Sender<Event>,
 ) -> Result<!, Failure> {
     // `None` while its thread connects
@@ -112,7 +115,7 @@ fn drive(
                 }
                 Output::Disconnect(conn) => drop(streams.remove(&conn)),
                 Output::Event(event) => told.send(event)?,
-                // dead connections are replaced without it as well, only later
+                // without probes, the client replaces a dead connection later
                 Output::Probe(_) => {}
                 Output::Write(conn) => {
                     let stream = streams.get_mut(&conn).and_then(Option::as_mut);
@@ -128,8 +131,8 @@ fn drive(
             Err(RecvTimeoutError::Timeout) => None,
             news => Some(news?),
         };
-        // all that has come is handed over before a timeout counts
-        for news in first.into_iter().chain(inbox.try_iter()) {
+        // pass on everything that has arrived, before a timeout counts
+        for news in first.into_iter().chain(inbox.try_iter().take(INBOX)) {
             let now = clock.now();
             match news {
                 News::Closed(conn, error) => {

@@ -1,5 +1,8 @@
 //! Adds to a number in a file, which only a lock protects, without async:
 //! `cargo run -p quorlock-blocking --example counter -- FILE TIMES HOLD_MS LEASE_MS NODE..`
+//!
+//! The file does not compare fencing tokens. So a process that is paused just before it writes can overwrite a later number, and
+//! only its release reports that. `core/docs/fencing.md` shows how to prevent it.
 
 use core::error::Error;
 use core::time::Duration;

@@ -4,11 +4,15 @@
  *   cc -I adapters/c adapters/c/examples/counter.c target/release/libquorlock_c.a -lm -o counter
  *   ./counter FILE TIMES HOLD_MS LEASE_MS IP:PORT [IP:PORT ...]
  *
- * If the servers have a password, set REDIS_PASSWORD to it. */
+ * If the servers have a password, set REDIS_PASSWORD to it.
+ *
+ * The file does not compare fencing tokens. So a process that is paused just before it writes can overwrite a later
+ * number, and only its release reports that. core/docs/fencing.md shows how to prevent it. */
 #define _GNU_SOURCE
 #include "quorlock.h"
 
 #include <errno.h>
+#include <limits.h>
 #include <netdb.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -45,9 +49,10 @@ static void disconnected(struct quorlock *client, int node, const char *reason) 
     hang_up(node);
 }
 
-static void fail(const char *subject, const char *reason) {
+/* Prints an error. Returns the exit status for it. */
+static int complain(const char *subject, const char *reason) {
     fprintf(stderr, "%s: %s\n", subject, reason);
-    exit(1);
+    return 1;
 }
 
 /* Starts to connect to `ip:port`. Returns 0, or the error if that fails at once. This takes no host name, because
@@ -58,7 +63,7 @@ static int dial(int node, const char *address) {
     struct addrinfo hints = {.ai_flags = AI_NUMERICHOST, .ai_socktype = SOCK_STREAM}, *found = NULL;
     snprintf(host, sizeof host, "%.*s", colon ? (int)(colon - address) : 0, address);
     if (!colon || getaddrinfo(host, colon + 1, &hints, &found))
-        fail(address, "expected IP:PORT");
+        exit(complain(address, "expected IP:PORT"));
     int fd = socket(found->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     int error = fd < 0 ? errno : 0;
     if (!error) {
@@ -104,25 +109,25 @@ static void hear(struct quorlock *client, int node) {
     }
 }
 
-/* The number in the file, or 0 if there is no file yet. */
-static long load(const char *path) {
-    long number;
+/* Reads the number in the file; it is 0 if there is no file yet. Returns 1 after an error, otherwise 0. */
+static int load(const char *path, long *number) {
+    *number = 0;
     FILE *file = fopen(path, "r");
-    if (!file && errno == ENOENT)
-        return 0;
-    if (!file || fscanf(file, "%ld", &number) != 1)
-        fail(path, "can't read a number");
+    if (!file)
+        return errno == ENOENT ? 0 : complain(path, strerror(errno));
+    int found = fscanf(file, "%ld", number);
     fclose(file);
-    return number;
+    return found == 1 ? 0 : complain(path, "can't read a number");
 }
 
-/* Replaces the file, because a crash must not leave an empty one. */
-static void store(const char *path, long number) {
-    char *new = NULL;
-    FILE *file = asprintf(&new, "%s.%ld", path, (long)getpid()) < 0 ? NULL : fopen(new, "w");
+/* Replaces the file, because a crash must not leave an empty one. Returns 1 after an error, otherwise 0. */
+static int store(const char *path, long number) {
+    char new[PATH_MAX + 32];
+    snprintf(new, sizeof new, "%s.%ld", path, (long)getpid());
+    FILE *file = fopen(new, "w");
     if (!file || fprintf(file, "%ld\n", number) < 0 || fclose(file) || rename(new, path))
-        fail(path, strerror(errno));
-    free(new);
+        return complain(path, strerror(errno));
+    return 0;
 }
 
 /* Asks for the lock. Exits if the client refuses the request, because the loop would then wait forever. */
@@ -135,7 +140,7 @@ static void ask(struct quorlock *client, const char *key, uint32_t lease) {
 
 int main(int argc, char **argv) {
     uint8_t random[24];
-    int count = argc - 5, has_written = 0;
+    int count = argc - 5, has_written = 0, status = 0;
     if (count < 1 || count > MAX_NODES || atol(argv[2]) < 1 || getrandom(random, sizeof random, 0) != sizeof random) {
         fprintf(stderr, "usage: counter FILE TIMES HOLD_MS LEASE_MS IP:PORT [IP:PORT ...]\n");
         return 64;
@@ -174,10 +179,13 @@ int main(int argc, char **argv) {
                 disconnected(client, (int)next.node, "a write has failed");
             continue;
         case QUORLOCK_ACQUIRED:
-            number = load(path);
+            status = load(path, &number);
             has_written = 0;
             lock = next.lock;
-            held_until = now() + hold;
+            if (status)
+                quorlock_close(client, now(), 1000); /* this releases the lock */
+            else
+                held_until = now() + hold;
             continue;
         case QUORLOCK_LOST:
             printf("lost %.6fms before the end of its validity\n", next.at ? ((double)next.at - (double)now()) / 1e6 : 0);
@@ -190,16 +198,16 @@ int main(int argc, char **argv) {
             printf("released after %.6fms\n", (double)(now() - asked) / 1e6);
             if (has_written && !next.at) {
                 fprintf(stderr, "the lock was lost: the number may be wrong\n");
-                return 1;
+                status = 1;
             }
-            if (times > 0)
+            if (times > 0 && !status)
                 ask(client, key, lease);
             else
                 quorlock_close(client, now(), 1000);
             continue;
         case QUORLOCK_CLOSED:
             quorlock_free(client);
-            return 0;
+            return status;
         case QUORLOCK_ACQUIRE_FAILED:
             fprintf(stderr, "the lock was not granted%s; if no reason follows, try `quorlock run -n %s true`\n",
                     next.why == QUORLOCK_REJECTED ? ", and waiting does not help" : "", key);
@@ -208,7 +216,10 @@ int main(int argc, char **argv) {
                 if (quorlock_problem(client, now(), (uint32_t)node, problem, sizeof problem))
                     fprintf(stderr, "%s: %s\n", argv[5 + node], problem);
             }
-            return 1;
+            /* some nodes may have granted the lock, and still need a release */
+            status = 1;
+            quorlock_close(client, now(), 1000);
+            continue;
         case QUORLOCK_OTHER:
             continue;
         case QUORLOCK_SLEEP:
@@ -219,8 +230,8 @@ int main(int argc, char **argv) {
         uint64_t time = now();
         if (time >= held_until && time < next.at) {
             held_until = UINT64_MAX;
-            store(path, number + 1);
-            has_written = 1;
+            status = store(path, number + 1);
+            has_written = !status;
             times--;
             asked = now();
             quorlock_release(client, asked, lock);

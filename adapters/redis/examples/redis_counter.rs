@@ -1,5 +1,8 @@
 //! Increments a number in a file that only a lock protects, over connections of redis-rs: `cargo run -p quorlock-redis
 //! --example redis_counter -- FILE TIMES HOLD_MS LEASE_MS HOST:PORT [HOST:PORT ...]`
+//!
+//! The file does not compare fencing tokens. So a process that is paused just before it writes can overwrite a later number, and
+//! only its release reports that. `core/docs/fencing.md` shows how to prevent it.
 
 use core::error::Error;
 use core::time::Duration;

@@ -13,14 +13,14 @@ async fn hold() -> Result<(), Box<dyn Error>> {
     let (Some(key), Some(seconds)) = (arguments.next(), arguments.next()) else {
         return Err("usage: smol_hold KEY SECONDS NODE...".into());
     };
-    let work = smol::Timer::after(Duration::from_secs(seconds.parse()?));
+    let span = Duration::from_secs(seconds.parse()?);
     let client = quorlock_smol::builder().nodes(arguments)?.build()?;
 
     let request = client.lock(key).ttl(Duration::from_secs(3));
     let guard = request.acquire_within(Duration::from_secs(30)).await?;
     let grant = guard.grant();
     println!("acquired in {:.1?} from {}", grant.waited, grant.nodes);
-    let worked = guard.run(work).await;
+    let worked = guard.run(smol::Timer::after(span)).await;
     match &worked {
         Ok(_) => println!("done after {} extensions", guard.extension().count),
         Err(lost) => println!("stopped: {lost}"),

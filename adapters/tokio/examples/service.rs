@@ -36,9 +36,10 @@ async fn add(
     State(service): State<Service>,
     Path(account): Path<String>,
 ) -> Result<String, Failure> {
-    // a name such as `../a` would leave the directory, and `./a` would be the file of `a` under another lock
-    if !account.chars().all(|it| it.is_ascii_alphanumeric()) {
-        let words = "the name of an account may only have letters and digits";
+    // a name such as `../a` would leave the directory, and `./a` would be the file of `a` under another lock; on macOS, `A` too
+    let is_plain = |it| matches!(it, '0'..='9' | 'a'..='z');
+    if !account.chars().all(is_plain) {
+        let words = "the name of an account may only have lowercase letters and digits";
         return Err((StatusCode::BAD_REQUEST, words.to_owned()));
     }
     let lock = service.client.lock(format!("account:{account}"));

@@ -1,6 +1,9 @@
 //! What the examples use their locks for: they add to a number in a file, which only the lock protects.
 //!
 //! `EXAMPLE FILE TIMES HOLD_MS LEASE_MS HOST:PORT [HOST:PORT ...]`: the name of the file is the key of the lock.
+//!
+//! The file does not compare fencing tokens. So a process that is paused just before it writes can overwrite a later number, and
+//! only its release reports that. `core/docs/fencing.md` shows how to prevent it.
 
 use core::error::Error;
 use core::time::Duration;
@@ -16,7 +19,7 @@ use quorlock_core::{
 
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 
-/// What the application asks of the loop, in which the client lives.
+/// A request of the application to the loop that owns the client.
 pub(crate) enum Order {
     Acquire(AcquireRequest),
     Close,
@@ -80,6 +83,20 @@ impl Work {
         order: impl Fn(Order),
         events: &Receiver<Event>,
     ) -> Result<(), Failure> {
+        let counted = self.count(clock, &order, events);
+        // close after an error too: otherwise keys may stay on the nodes until their lease ends
+        order(Order::Close);
+        while !matches!(events.recv()?, Event::Closed(_)) {}
+        counted
+    }
+
+    /// Adds 1 to the number `times` times, each time under the lock.
+    fn count(
+        &self,
+        clock: Clock,
+        order: impl Fn(Order),
+        events: &Receiver<Event>,
+    ) -> Result<(), Failure> {
         let key = self.file.file_name().ok_or("give a file")?;
         let key = key.to_string_lossy().into_owned();
         let mut done = 0;
@@ -120,8 +137,6 @@ impl Work {
                 return Err("the lock was lost: the number may be wrong".into());
             }
         }
-        order(Order::Close);
-        while !matches!(events.recv()?, Event::Closed(_)) {}
         Ok(())
     }
 

@@ -20,7 +20,7 @@ use std::thread;
 use std::time::Instant;
 
 use quorlock_embedded::{Trial, try_loop};
-use quorlock_tests::conformance::wait_until;
+use quorlock_tests::conformance::{wait_for_releases, wait_until};
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::ports;
 use quorlock_tests::proxy::{Link, Proxy};
@@ -276,6 +276,21 @@ fn the_examples_that_hold_a_lock_fail_if_its_lease_runs_out() {
     });
 }
 
+/// Another owner has the key for as long as the work takes.
+#[test]
+fn the_examples_that_hold_a_lock_start_their_work_after_the_grant() {
+    turn::at_once(["hold", "smol_hold"], |name| {
+        let servers = servers(1);
+        let mut program = Command::new(example(name));
+        Connection::to(&servers[0]).call(&["SET", "key", "other", "PX", "2000"]);
+        program.args(["key", "2"]).args(addresses(&servers));
+        let output = String::from_utf8(program.output().unwrap().stdout).unwrap();
+        // the first renewal comes after a second
+        let was_renewed = output.contains("done after") && !output.contains("after 0 ");
+        assert!(was_renewed, "{name}: {output}");
+    });
+}
+
 /// Two of three nodes are paused while the client holds the lock.
 fn tells_a_loss_in_time(program: &Path) {
     let directory = tempfile::tempdir().unwrap();
@@ -346,6 +361,7 @@ fn fails_if_the_release_shows_a_loss(program: &Path) {
     assert_eq!(client.wait().unwrap().code(), Some(1));
 }
 
+/// The example must also release its lock then.
 fn fails_if_the_file_can_not_be_used(program: &Path) {
     let directory = tempfile::tempdir().unwrap();
     let servers = servers(1);
@@ -356,10 +372,11 @@ fn fails_if_the_file_can_not_be_used(program: &Path) {
             file,
             times: 1,
             hold: Duration::ZERO,
-            lease: Duration::from_secs(1),
+            lease: Duration::from_secs(10),
             nodes: &addresses(&servers),
         };
         assert_eq!(start(program, &work).wait().unwrap().code(), Some(1));
+        wait_for_releases(&servers);
     }
     assert_eq!(fs::read_to_string(damaged).unwrap(), "seven");
 }
@@ -536,7 +553,7 @@ fn two_replicas_lose_no_request_and_leave_no_key() {
         }
     }
     // another name for the file of an account would have another lock
-    let alias = ask(ports[0], "POST", "/accounts/.%2Falias");
+    let aliases = ["/accounts/.%2Falias", "/accounts/Alias"].map(|it| ask(ports[0], "POST", it));
     turn::at_once(0..20, |caller| {
         for request in 0..50 {
             let path = format!("/accounts/{}", (caller + request) % 10);
@@ -560,5 +577,5 @@ fn two_replicas_lose_no_request_and_leave_no_key() {
     for server in &servers {
         assert_eq!(keys(server), Vec::<String>::new());
     }
-    assert_matches!(alias, Some((400, _)));
+    assert_matches!(aliases, [Some((400, _)), Some((400, _))]);
 }
