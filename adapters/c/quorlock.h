@@ -85,7 +85,7 @@ struct quorlock_output quorlock_poll(struct quorlock *client);
 /* Says why a node does not vote. If the node votes, says with which error it has refused a lock or a renewal, for example because
  * it is full. That error may be from an earlier request. The client forgets it when the connection ends, or when the node has had
  * no error for 10 s and then votes. A renewal counts as a vote, unless the server is full.
- * If the node has refused nothing, the text says why the last renewal or release has failed on this node, if it has.
+ * Without such an error, the text says why the last renewal or release has failed on this node, if one has failed.
  * Like snprintf, this writes at most `size` bytes of UTF-8 to `text`, including a zero byte, and returns the length of the whole
  * text. The text is empty if there is nothing to report, or no such node. It may also be empty if the node refuses only one key,
  * for example with NOPERM: `quorlock run -n KEY true` shows that error. Some texts advise settings that only the Rust API has. */
@@ -118,7 +118,7 @@ ptrdiff_t quorlock_write(struct quorlock *client, uint64_t conn,
 /* Report what has happened to a connection. Pass each received byte exactly once. Other reports may be repeated, and the client
  * ignores reports about closed connections. `reason` is for quorlock_problem, and may be NULL. If you call quorlock_disconnected,
  * close the socket yourself: QUORLOCK_DISCONNECT may still follow for it, but usually does not.
- * Read `now` after you have read the bytes. With an older time, the server's clock seems to jump, and the node stops voting. */
+ * Read `now` after you have read the bytes. With an older time, the server's clock may seem to jump. Then the node stops voting. */
 void quorlock_connected(struct quorlock *client, uint64_t now, uint64_t conn);
 void quorlock_received(struct quorlock *client, uint64_t now, uint64_t conn, const uint8_t *bytes, size_t len);
 void quorlock_writable(struct quorlock *client, uint64_t conn);

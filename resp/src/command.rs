@@ -75,7 +75,7 @@ impl CommandDecoder {
         let len = self.scanner.advance(input);
         let tape = self.scanner.tape();
         let new = tape.get(1 + self.checked..).unwrap_or_default();
-        // Report a nested argument as `Argument`, not as `DepthLimit`: `new` has set the depth limit of 1, not the caller.
+        // Report a nested argument as `Argument`, not as `DepthLimit`: the depth limit of 1 is ours, not the caller's.
         let is_nested =
             |it: DecodeError| it.kind() == DecodeErrorKind::DepthLimit && !tape.is_empty();
         if self.scanner.failure().is_some_and(is_nested)

@@ -42,7 +42,8 @@ impl Placement {
     /// The index of the shard for this key, among shards with these names.
     ///
     /// # Errors
-    /// There are no shards. Or the placement is [`Modulo`](Self::Modulo), and the key or its hash tag does not end with a number.
+    /// There are no shards. Or the placement is [`Modulo`](Self::Modulo), and the key does not end with a number. If the key
+    /// has a hash tag, only the tag counts.
     pub fn place<N: AsRef<str>>(self, key: &[u8], shards: &[N]) -> Result<usize, PlacementError> {
         if shards.is_empty() {
             return Err(PlacementError::NoShard);

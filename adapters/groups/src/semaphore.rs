@@ -73,7 +73,7 @@ pub fn permit_keys(name: &[u8], permits: u32) -> impl Iterator<Item = Vec<u8>> {
 /// Each permit has a fair queue ([`Fairness::Queue`]), whatever the client uses for other locks. A caller waits in one queue at
 /// first and in up to eight after a while, and tries the other permits in between. There is no strict order between permits. With more
 /// than eight permits, a caller also joins the other queues, one at a time for 4 s each. A try hardly ever gets a permit whose
-/// holder asks for it again right after each release. The caller gets such a permit only if it is in that queue at a release.
+/// holder asks for it again right after each release. To get such a permit, a caller must usually wait in its queue.
 ///
 /// **Poll the future of a waiter until it ends, or drop it.** It gives up its other queues only when it is polled. A waiter that
 /// is put aside, or whose thread is blocked, may get up to ten permits, and more with several shards. The client renews them all.
