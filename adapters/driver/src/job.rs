@@ -28,8 +28,11 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// How long after the end of its job a host tries to read the mark.
 const OUTAGE: Duration = Duration::from_secs(10);
 
-/// The pause between two tries to read that mark. If the first try for the lock gets no result, the second try also lasts this long.
+/// The pause between two tries to read that mark.
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// If the first try for the lock gets no result, a second try lasts this long. Its error names the nodes that have not answered.
+const SECOND_TRY: Duration = Duration::from_millis(100);
 
 /// A mark that is written late lasts up to this long, even beyond its planned end; see [`Guard::finish`].
 const LATE_MARK: Duration = Duration::from_secs(2);
@@ -391,8 +394,7 @@ impl Job {
         if let Some(tried) = self.within(patience.min(span), once).await {
             return tried;
         }
-        // try again briefly, to get an error that names the silent nodes; the others need time to answer
-        self.request.clone().acquire_within(PAUSE).await
+        self.request.clone().acquire_within(SECOND_TRY).await
     }
 
     /// The result of `work`; `None` if it takes longer than `span`.

@@ -558,7 +558,7 @@ impl Shared {
         loss.is_some()
     }
 
-    /// Whether the task may run too late by itself: the core has work that is due earlier, or the task may sleep for long.
+    /// Whether the caller must wake the task. It need not if the task's timer fires within a second, and no work is due earlier.
     fn needs_task(&self, now: Instant) -> bool {
         let due = self.core.poll_timeout().unwrap_or(Instant::NEVER);
         self.runs_at.is_none_or(|at| at <= now || due < at)
