@@ -246,7 +246,7 @@ pub enum RequestError {
 
 /// The lock was released, cancelled or detached, or was never granted. `extend` and `detach` also return this for a lost lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no such lock: it was released, cancelled or never acquired")]
+#[error("no such lock: it has ended, or was never granted")]
 pub struct UnknownLock;
 
 /// Why a renewal can't start.
