@@ -108,7 +108,6 @@ fn a_tie_ends_as_contended_at_the_deadline() {
         if world.now >= at(700) {
             break;
         }
-        world.run_to(700);
         while let Some(command) = world.poll_command() {
             if command.operation() == Operation::Acquire {
                 rounds += 1;
@@ -118,6 +117,7 @@ fn a_tie_ends_as_contended_at_the_deadline() {
                 world.answer(0, &command, Said::Done);
             }
         }
+        world.run_to(700);
     }
     assert!(rounds > 3, "{rounds} rounds");
     let failed = failure(world.event());
@@ -170,6 +170,7 @@ fn a_round_takes_half_of_the_lease_but_no_longer_than_the_round_timeout() {
             ..World::request(Wait::Try)
         };
         world.set.acquire(world.now, request).unwrap();
+        world.command(Operation::Acquire);
         world.run_to(ends - 1);
         world.no_event();
         world.run_to(ends);
@@ -223,18 +224,19 @@ fn noscript_after_the_round_does_not_send_the_acquire_behind_its_release() {
 
 #[test]
 fn a_wait_ends_when_a_quorum_can_be_free() {
-    let mut config = config(3);
-    config.timing.retry.first = millis(100_000);
-    config.timing.retry.longest = millis(100_000);
-    let mut world = World::with(&config);
+    let mut world = World::new(3);
     world.acquire(Wait::Forever);
-    let command = world.command(Operation::Acquire);
-    world.answer(0, &command, held(50));
-    world.answer(1, &command, held(20));
+    // after so many rounds, the usual pause is 100 to 200 ms
+    for _ in 0..10 {
+        let command = next_acquire(&mut world);
+        for (index, left) in [50, 20, 50].into_iter().enumerate() {
+            world.answer(index, &command, held(left));
+        }
+    }
     world.command(Operation::Release);
-    // jitter shortens the pause by up to a half, but the waiter waits for the lease
-    let due = world.set.poll_timeout().unwrap();
-    assert!(due >= at(50 + 2) && due < at(50 + 2 + 100_001), "{due:?}");
+    // The round is lost before node 2 answers, so one free node would be enough. The waiter adds 2 ms, and up to 5 ms of jitter.
+    let pause = world.set.poll_timeout().unwrap().duration_since(world.now);
+    assert!((millis(22)..=millis(27)).contains(&pause), "{pause:?}");
 }
 
 #[test]
@@ -406,7 +408,7 @@ fn one_slow_round_does_not_cost_the_next_waiter_its_turn() {
     world.command(Operation::Acquire);
 }
 
-/// The node is back just before the deadline. What it has said before its outage is not the reason.
+/// The node is back just before the deadline. The error must not name its refusal from before the outage.
 #[test]
 fn a_waiter_names_an_outage_that_has_just_ended() {
     let mut world = World::new(1);
@@ -524,7 +526,7 @@ fn without_a_quorum_of_connections_no_acquire_is_sent() {
     );
 }
 
-/// The first node is back, but it is not asked, because it is no quorum.
+/// The first node is back, but the client does not ask it, because one node is no quorum.
 #[test]
 fn an_error_does_not_name_a_node_that_waits_for_the_others() {
     let mut world = World::unconnected(&config(3));
@@ -602,7 +604,9 @@ fn a_new_connection_ends_the_pause_of_a_starved_acquisition() {
     let mut world = World::new(1);
     world.down(0);
     world.acquire(Wait::Forever);
+    world.no_event();
     world.run_to(5_000);
+    assert_eq!(world.now, at(5_000));
     world.no_command();
     world.ready(0);
     world.set.handle_timeout(world.now);
@@ -657,7 +661,8 @@ fn a_node_that_comes_while_a_round_is_pending_takes_part_in_it_once() {
 #[test]
 fn waiters_do_not_pile_up_releases_on_a_silent_node() {
     let mut config = config(3);
-    config.limits.locks = 20;
+    // the client refuses new locks from 24 pending releases on
+    (config.limits.locks, config.limits.in_flight) = (20, 4);
     let mut world = World::with(&config);
     for _ in 0..5 {
         world.acquire(Wait::Forever);
@@ -854,7 +859,7 @@ fn votes_are_asked_for_again_as_soon_as_the_rival_has_released_its_own() {
     assert_eq!(world.command(Operation::HandOver).to, nodes(&[0]));
 }
 
-/// An operator deletes the key, so that no release is published.
+/// A waiter that three nodes have refused twice. The holder seems to renew its lease.
 fn waiting_for_a_renewed_lease() -> World {
     waiting_with(World::request(Wait::Forever))
 }
@@ -995,7 +1000,7 @@ fn a_waiter_reports_a_key_that_it_finds_deleted_just_before_its_deadline() {
     );
 }
 
-/// Other waiters would take a release of the deleted keys for one by the holder, and would get the lock at once.
+/// If the waiter released its grants, other waiters would think that the holder had released the lock, and would take it at once.
 #[test]
 fn a_waiter_that_finds_a_deleted_key_waits_for_a_late_node() {
     // just after a renewal, the holder looks like a rival

@@ -28,7 +28,7 @@ fn with_password(username: Option<&str>) -> Config {
 fn debug_texts_show_no_password() {
     let mut wire = Wire::new(with_password(None));
     let credentials = wire.client.config().nodes[0].credentials.clone().unwrap();
-    // while it waits in a buffer, and afterwards
+    // check while the password is in a write buffer, and afterwards
     let check = |wire: &Wire| assert!(!format!("{:?}", wire.client).contains("secret"));
     wire.connect();
     check(&wire);
@@ -454,7 +454,7 @@ fn too_few_answers_to_several_releases_end_the_connection() {
     assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
 }
 
-/// If one of the counters was not raised, no lock counts as granted: the script tells which one is.
+/// If one of the counters was not raised, no lock counts as granted: the client asks again for each lock by script.
 #[test]
 fn tokens_that_come_together_are_one_command() {
     for (raised, granted) in [(2, 2), (1, 0)] {
@@ -501,7 +501,7 @@ fn a_new_lock_waits_only_for_the_release_of_its_own_key() {
     assert_eq!(calls, [(acquire, "c"), (release, "a"), (acquire, "a")]);
 }
 
-/// The first key of the new lock is another one.
+/// The released key is the second key of the new lock.
 #[test]
 fn a_lock_of_several_keys_is_sent_after_the_release_of_one_of_them() {
     let (mut wire, lock) = holding();
@@ -684,7 +684,7 @@ fn the_deadline_of_close_does_not_drop_releases_that_are_not_written_yet() {
     }
 }
 
-/// Before a login, Valkey without `HELLO` answers so to every unknown command.
+/// Before a login, Valkey answers `NOAUTH` to every command that it does not know.
 #[test]
 fn a_server_that_answers_noauth_to_hello_gets_auth() {
     let mut wire = Wire::new(with_password(None));

@@ -1312,7 +1312,7 @@ fn the_release_of_a_mark_does_not_wait_for_a_new_node() {
     world.sent("b");
     world.receive("b", &World::moved("c"));
     world.connect("c");
-    world.to(1_000);
+    world.to(1_900);
     assert!(!world.sent("c").contains("foo"));
 }
 
@@ -1561,7 +1561,7 @@ fn a_redirected_handover_releases_before_it_acquires() {
     let sent = world.sent("a");
     let (release, acquire) = sent.split_once(script::ACQUIRE.sha).unwrap();
     assert!(release.contains(script::RELEASE.sha) && release.contains(&owner));
-    assert!(!acquire.contains(&owner), "the next one's own");
+    assert!(!acquire.contains(&owner), "the waiter has its own owner");
     assert_eq!(sent.matches("ASKING").count(), 2);
     world.receive("a", &format!("+OK\r\n:1\r\n+OK\r\n{DONE}"));
     let events = world.events();
@@ -1572,7 +1572,7 @@ fn a_redirected_handover_releases_before_it_acquires() {
     assert!(events.iter().any(acquired), "{events:?}");
 }
 
-/// Makes the client ask for the slot map. `upper` is the owner of the upper half of the slots, with `foo`.
+/// Answers the request for the slot map at this time. `upper` gets the upper half of the slots, with `foo`.
 fn tell(world: &mut World, millis: u64, upper: &str) {
     world.to(millis);
     let asked = world.asker().unwrap();
@@ -1744,7 +1744,7 @@ fn hold_after_move(world: &mut World) -> LockId {
 fn a_lock_is_held_although_its_slot_comes_back() {
     let mut world = World::halves();
     let lock = hold_after_move(&mut world);
-    // and it owns the slot of `bar`
+    // `b` redirects `foo`, and grants `bar`
     world.receive("b", &(World::moved("a") + DONE));
     tell(&mut world, 1_200, "b");
     world.sent("b");
@@ -1912,7 +1912,7 @@ fn a_handover_is_repeated_when_its_slot_comes_back() {
     world.tell_slots("a", &[(0, 8_191, "b"), (8_192, 16_383, "a")]);
     assert!(world.sent("a").contains(script::ACQUIRE.sha));
     world.sent("b");
-    // and it owns the slot of `bar`
+    // `b` redirects `foo`, and grants `bar`
     world.receive("b", &(World::moved("a") + DONE));
     tell(&mut world, 1_200, "b");
     assert!(world.sent("b").contains(script::ACQUIRE.sha));
@@ -2152,7 +2152,7 @@ fn a_key_has_voters_once_its_slot_is_known() {
     world.tell_slots("a", &[(0, 8_191, "a"), (8_192, 16_382, "b")]);
     let b = world.node("b");
     assert_eq!(world.client.voters(b"foo"), Some([b].into_iter().collect()));
-    assert!(!world.client.knows_all_slots(), "but for the last");
+    assert!(!world.client.knows_all_slots(), "one slot is missing");
     world.to(1_000);
     world.tell_slots("a", &[(0, 8_191, "a"), (8_192, 16_383, "b")]);
     assert!(world.client.knows_all_slots());
@@ -2563,7 +2563,7 @@ fn a_release_outlasts_an_outage_of_the_most_primaries() {
     }
 }
 
-/// As above, with a job. The lock is still valid when the network is back.
+/// The network of the client fails just when a job is finished. The lock is still valid when the network is back.
 #[test]
 fn the_mark_of_a_job_outlasts_an_outage_of_the_most_primaries() {
     for count in [63, 64] {
@@ -2604,7 +2604,7 @@ fn the_mark_of_a_job_outlasts_an_outage_of_the_most_primaries() {
     }
 }
 
-/// Answers the next request for the map, whichever of these hosts gets it. `upper` has the upper half of the slots.
+/// Answers the next request for the map, on `a` or `b`. `upper` has the upper half of the slots.
 fn tell_next(world: &mut World, during: Range<u64>, upper: &str) {
     for millis in during.step_by(10) {
         world.to(millis);

@@ -11,7 +11,7 @@ use crate::support::cluster::World;
 use crate::support::cluster_servers::{Map, Network, PARTS, Power, Server, part_of};
 use crate::support::{at, millis};
 
-/// A step of a history. One that makes no sense at its time does nothing, so any step can be left out.
+/// A step of a history. A step that is impossible at its time does nothing, so any step can be left out.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Pause(u64),

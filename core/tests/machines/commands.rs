@@ -157,12 +157,19 @@ fn a_user_without_zadd_is_told_what_to_allow() {
 
 // --- Replies ---
 
-const VERBS: [Operation; 5] = [
+const VERBS: [Operation; 12] = [
     Operation::Acquire,
     Operation::Arm,
+    Operation::Clock,
     Operation::Extend,
-    Operation::Repair,
+    Operation::HandOver,
+    Operation::Inspect,
+    Operation::RaiseCounter,
     Operation::Release,
+    Operation::Repair,
+    Operation::Set,
+    Operation::Subscribe,
+    Operation::Unsubscribe,
 ];
 
 fn read(verb: Operation, bytes: &str) -> Option<TimedAnswer> {
@@ -263,14 +270,14 @@ fn a_key_without_a_lease_is_held_without_an_end() {
 /// A value that another program has written into a key must not close the connection.
 #[test]
 fn a_number_that_no_reply_can_have_is_read_as_a_large_one() {
-    for (verb, code) in [
-        (Operation::Acquire, -4),
-        (Operation::Arm, -1),
-        (Operation::Arm, -2),
+    let large = i64::MAX.unsigned_abs();
+    for (verb, code, said) in [
+        (Operation::Acquire, -4, Said::TokenTooLow(large)),
+        (Operation::Arm, -1, Said::Quarantined(millis(large))),
+        (Operation::Arm, -2, Said::OtherMaxTtl(large)),
     ] {
         let bytes = format!("*3\r\n:{code}\r\n:{}\r\n:77\r\n", i64::MIN);
-        let found = read(verb, &bytes);
-        assert!(found.is_some(), "{verb:?} {code}");
+        assert_eq!(read(verb, &bytes).unwrap().answer, said.to(verb));
     }
 }
 

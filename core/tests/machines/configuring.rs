@@ -69,7 +69,12 @@ fn a_client_name_that_servers_refuse_is_refused() {
     for name in ["my app", "caf\u{e9}", "a\n"].map(String::from) {
         let mut config = config(3);
         config.nodes[2].client_name = Some(name.clone());
-        assert_eq!(config.votes_needed(), Err(ConfigError::ClientName { name }));
+        let error = Err(ConfigError::ClientName { name });
+        assert_eq!(config.votes_needed(), error);
+        let mut cluster = ClusterConfig::new([Endpoint::new("seed", 1)]);
+        cluster.node = config.nodes.remove(2);
+        (config.nodes, config.cluster) = (Vec::new(), Some(cluster));
+        assert_eq!(config.votes_needed(), error);
     }
 }
 

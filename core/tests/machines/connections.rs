@@ -309,7 +309,7 @@ fn a_server_that_has_answered_before_is_not_suspected_of_tls() {
 
 #[test]
 fn a_missing_password_is_reported() {
-    // at once, also if the server answers so after an unknown `HELLO`
+    // `NOAUTH` answers `HELLO`, or the next command if the server lacks `HELLO`
     for before in ["", UNKNOWN] {
         let mut wire = greeting(config(1));
         wire.receive(before);
@@ -431,7 +431,7 @@ fn a_command_that_is_not_written_yet_cannot_be_overdue() {
     assert!(session.is_unwritten());
     assert_eq!(sent(&mut session, at(90)), ["TIME"]);
     assert!(!session.is_unwritten());
-    assert_eq!(session.waiting_since(), Some(at(90)), "from here on");
+    assert_eq!(session.waiting_since(), Some(at(90)), "since the write");
     receive(&mut session, at(100), "+PONG\r\n");
     assert_eq!(session.waiting_since(), None);
 }
@@ -634,7 +634,7 @@ fn an_idle_server_is_asked_for_its_time_and_a_silent_one_is_disconnected() {
     assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
 }
 
-/// When a silent connection is probed and cut. The server answers on a new connection at 1,200 ms.
+/// The server answers the probe at 1,200 ms. The silent connection then has 100 ms to answer too.
 #[test]
 fn a_connection_is_replaced_where_only_it_is_silent() {
     for (answers, cut) in [(false, true), (true, false)] {
@@ -841,7 +841,7 @@ fn a_command_that_is_not_written_is_not_overdue() {
     assert_eq!(
         wire.client.problem(wire.now, node(0)),
         Some(Problem::Silent),
-        "open from here on"
+        "the timeout starts with the write"
     );
 }
 
@@ -849,29 +849,17 @@ fn a_command_that_is_not_written_is_not_overdue() {
 fn a_server_that_fails_after_the_handshake_is_tried_less_and_less_often() {
     let mut wire = Wire::new(config(1));
     let mut connections = 0;
-    wire.acquire();
-    for _ in 0..100_000 {
-        match wire.asked() {
-            Some(Output::Connect(conn)) => {
-                connections += 1;
-                wire.conn = conn;
-                wire.client.handle_connected(wire.now, conn);
-                wire.receive(HELLO);
-                wire.receive("$1\r\nx\r\n+a\r\n+b\r\n+c\r\n");
-            }
-            Some(_) => {}
-            None => {
-                if wire.sent().contains("EVALSHA") {
-                    wire.receive("+nonsense\r\n");
-                }
-                wire.events();
-                let next = wire.client.poll_timeout().unwrap();
-                wire.to(next.max(wire.now + millis(1)));
-                if wire.now > at(60_000) {
-                    break;
-                }
-            }
-        }
+    while wire.now < at(60_000) {
+        connections += 1;
+        wire.connect();
+        wire.sent();
+        // without a valid run id, the handshake needs no `CLIENT KILL`
+        wire.answer_handshake(&info("x"));
+        assert_eq!(wire.client.problem(wire.now, node(0)), None);
+        wire.receive("+nonsense\r\n");
+        assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
+        wire.events();
+        wire.to(wire.client.poll_timeout().unwrap());
     }
     assert!(connections < 200, "{connections} connections in a minute");
 }
@@ -959,7 +947,7 @@ fn only_a_lasting_connection_resets_the_pauses() {
         wire.events();
         let pause = wire.client.poll_timeout().unwrap().duration_since(wire.now);
         assert_eq!(pause <= millis(50), forgiven, "{pause:?} after {lasted:?}");
-        // that connection excuses only its own end
+        // the pauses grow again after further failures
         for _ in 0..6 {
             wire.to(wire.client.poll_timeout().unwrap());
             wire.asked_to_connect();
@@ -1116,7 +1104,7 @@ fn acquire(wire: &mut Wire, key: &str) -> LockId {
     wire.client.acquire(wire.now, request).unwrap()
 }
 
-/// Sends questions until the node takes no more of them. Returns how many it has taken.
+/// Starts inspections until the node is full. Returns how many the client has sent.
 fn fill(wire: &mut Wire) -> usize {
     wire.events();
     let is_refused = |_: &usize| {
@@ -1249,7 +1237,7 @@ fn a_waiter_subscribes_despite_the_limit_on_pending_commands() {
     assert!(wire.sent().contains("SUBSCRIBE"));
 }
 
-/// The second node is not connected yet, so no round can win, and the first one has no room for more rounds.
+/// The second node is not connected yet. Only one round may wait for it, so the other waiters wait for capacity.
 #[test]
 fn a_waiter_without_room_for_its_round_pauses() {
     let mut config: Config = config(2);

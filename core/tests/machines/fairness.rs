@@ -217,7 +217,7 @@ fn a_waiter_named_by_too_few_nodes_asks_a_little_later() {
     let (mut world, _, turn) = waiting(5);
     tell(&mut world, 3, &turn.text());
     assert!(!asks_by(&mut world, 4), "other waiters may be about to ask");
-    assert!(asks_by(&mut world, 10), "or have no place for this waiter");
+    assert!(asks_by(&mut world, 10), "other nodes may lack its place");
 }
 
 /// A waiter that five nodes have refused. It has subscribed, and asks again by this command.
@@ -874,7 +874,7 @@ fn a_single_try_does_not_queue() {
     let behind = (node(0), Problem::NotNext(millis(700)));
     assert!(failed.problems.contains(&behind));
     let release = world.command(Operation::Release);
-    assert_eq!(release.to, nodes(&[2]), "and no queue to leave");
+    assert_eq!(release.to, nodes(&[2]), "a try has no place to give up");
     world.no_command();
 }
 

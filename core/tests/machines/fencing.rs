@@ -63,11 +63,10 @@ fn a_tenure_has_the_token_that_its_round_proposed() {
     world.answer(1, &command, Said::Done);
     assert_eq!(acquired(world.event()).token, Some(proposed));
     world.set.extend(world.now, lock, command.ttl).unwrap();
-    assert_eq!(
-        world.command(Operation::Extend).token,
-        None,
-        "an extension keeps it"
-    );
+    let renewal = world.command(Operation::Extend);
+    let uses_counter = |it| encoded(&world, 0, it).contains("quorlock:tokens");
+    assert!(uses_counter(&command));
+    assert!(!uses_counter(&renewal), "a renewal needs no new token");
 }
 
 #[test]
@@ -725,7 +724,7 @@ fn keys_of_quorlock_itself_can_not_be_locked() {
         let unlocked = world.set.unlock(world.now, key, quorlock_core::Owner::DONE);
         assert_eq!(unlocked.unwrap_err(), error);
     }
-    assert!(!matches!(world.poll_event(), Some(Event::Acquired(_))));
+    world.no_command();
 }
 
 #[test]
@@ -848,7 +847,7 @@ fn refuse_all(world: &mut World) {
     }
 }
 
-/// The commands that are due, without subscriptions and clock readings.
+/// The commands that are due, without clock readings.
 fn claims(world: &mut World) -> Vec<Command> {
     world.set.handle_timeout(world.now);
     let commands = core::iter::from_fn(|| world.next_command());

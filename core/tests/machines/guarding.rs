@@ -545,7 +545,7 @@ fn a_step_does_not_bring_back_a_quarantine_that_a_reading_has_seen_end() {
     assert_eq!(world.set.problem(node(0)), None);
 }
 
-/// The state of a server with this uptime, whose clock is ahead by `seconds`.
+/// The state of an old server whose clock is ahead by `seconds`.
 fn ahead(world: &World, seconds: u64) -> ServerInfo {
     ServerInfo {
         clock: Some(clock(world, seconds * 1_000_000)),
@@ -644,10 +644,10 @@ fn a_clock_far_from_the_others_costs_the_vote_once() {
     assert_eq!(world.set.problem(node(1)), None);
     assert_eq!(world.set.problem(node(2)), None);
     run_to(&mut world, 30_302);
-    assert_eq!(world.set.problem(node(0)), None, "stable, if wrong");
+    assert_eq!(world.set.problem(node(0)), None, "wrong, but stable");
     world.down(0);
     connect_ahead(&mut world, 0, HOUR_US, 9_999);
-    assert_eq!(world.set.problem(node(0)), None, "the same life");
+    assert_eq!(world.set.problem(node(0)), None, "no restart");
 }
 
 /// The client compares the clock of a new server with the other nodes, and not with the former server.

@@ -69,11 +69,11 @@ fn a_failed_extension_leaves_what_is_held_and_is_tried_again() {
         }
         world.no_command();
     }
-    assert_eq!(failures, 1, "there was nobody to ask again");
+    assert_eq!(failures, 1, "no retry while all nodes are down");
     for index in 0..3 {
         world.ready(index);
     }
-    // a node that reconnects ends the pause, because the votes of the first round may be one short
+    // a node that reconnects ends the pause before the next try
     world.set.handle_timeout(world.now);
     while let Some(command) = world.poll_command() {
         for node in command.to {
@@ -908,7 +908,7 @@ fn frequent_extensions_do_not_lose_the_lock() {
 }
 
 #[test]
-fn an_extension_is_reported_even_if_the_queue_is_full() {
+fn an_extension_is_reported_with_the_lowest_limit_on_locks() {
     let mut config = config(3);
     config.limits.locks = 1;
     let mut world = World::with(&config);
@@ -1049,7 +1049,7 @@ fn an_extension_falls_back_to_the_text_on_each_connection() {
     }
 }
 
-/// A node without scripts (`SET .. PX`) does not compare leases.
+/// A repair uses the same length, and its key must last as long as the lock is valid.
 #[test]
 fn a_shorter_lease_asks_for_what_is_left_of_the_longer_one() {
     let mut world = World::new(1);
@@ -1064,7 +1064,7 @@ fn a_shorter_lease_asks_for_what_is_left_of_the_longer_one() {
     world.now = at(500);
     world.set.extend(world.now, lock, short).unwrap();
     let extend = world.command(Operation::Extend);
-    assert!(extend.ttl.as_millis() <= 612);
+    assert_eq!(extend.ttl.as_millis(), 512);
     world.answer(0, &extend, Said::Done);
     // the longer lease may also come from an extension
     for length in [5_000, 100] {
@@ -1226,7 +1226,7 @@ fn calls_of_extend_do_not_starve_an_automatic_renewal() {
     assert!(renewed >= 4, "{renewed} renewals");
 }
 
-/// Only a call that causes a renewal lets a waiting one go, and a lost lock does not take that place.
+/// A call of `extend` that adds a renewal also sends one waiting renewal. It skips locks that are lost.
 #[test]
 fn a_call_of_extend_takes_one_waiting_renewal_along() {
     let mut world = World::new(3);
@@ -1250,7 +1250,7 @@ fn a_call_of_extend_takes_one_waiting_renewal_along() {
     assert_matches!(world.event(), Event::Acquired(_));
     while world.now < at(5_000) {
         world.run_to(5_000);
-        world.no_command();
+        assert_eq!(world.poll_command(), None);
     }
     assert_matches!(world.event(), Event::Lost(_));
     // the caller's own renewal is pending, so its calls cause one more renewal together
@@ -1464,16 +1464,15 @@ fn the_id_of_an_ended_lock_does_not_stop_the_renewal_of_a_new_one() {
 fn a_lock_that_waits_for_its_renewal_is_lost_in_time() {
     let mut world = World::new(1);
     hold_many(&mut world, 1_030, Ttl::from_millis(1_200));
-    let mut lost = 0;
+    let (mut sent, mut lost) = (0, 0);
     while world.now < at(1_200) {
         world.run_to(1_200);
-        let open = commands(&mut world);
-        assert!(open.len() <= 1_024);
+        sent += commands(&mut world).len();
         while let Some(event) = world.poll_event() {
             lost += usize::from(matches!(event, Event::Lost(_)));
         }
     }
-    assert_eq!(lost, 1_030);
+    assert_eq!((sent, lost), (1_024, 1_030));
 }
 
 #[test]
@@ -1724,7 +1723,7 @@ fn reconnect_the_last_node(world: &mut World, command: &Command) {
     world.set.handle_timeout(world.now);
 }
 
-/// Such a node is stalled at each of its answers, or the next renewal has begun by then.
+/// When a slow node answers, it counts as stalled, or the next renewal has already won.
 #[test]
 fn a_slow_node_is_repaired() {
     for is_stalled in [true, false] {

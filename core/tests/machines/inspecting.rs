@@ -204,7 +204,9 @@ fn the_mark_of_a_job_is_unlocked_now_or_never() {
     world.down(1);
     world.ready(1);
     world.ready(2);
+    world.no_event();
     world.run_to(2_000);
+    assert_eq!(world.now, at(2_000));
     world.no_command();
 }
 

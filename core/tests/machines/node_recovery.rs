@@ -195,10 +195,13 @@ fn a_server_under_two_names_costs_no_try_and_no_lock() {
         net.run(37);
         assert_matches!(net.try_once(), Event::Acquired(_));
     }
+    net.events.clear();
     net.acquire();
     net.run(200);
+    assert!(net.events.iter().any(|it| matches!(it, Event::Acquired(_))));
     let first = net.open[0];
     net.run(60_000);
+    assert!(!net.events.iter().any(|it| matches!(it, Event::Lost(_))));
     assert_eq!(net.open[0], first);
 }
 

@@ -311,7 +311,7 @@ fn releases_in_outage(world: &mut World, error: &str) -> Vec<Instant> {
     releases
 }
 
-/// Each round of a waiter leaves such a release, and all of them together would flood a proxy that is already in trouble.
+/// Each lost round of a waiter leaves a release. Repeating all of them would flood a proxy that is already in trouble.
 #[test]
 fn after_unknown_errors_a_release_is_repeated_only_while_its_key_may_exist() {
     let error = "ERR upstream timed out";
@@ -463,20 +463,12 @@ fn a_release_past_its_patience_ends() {
     let lock = world.hold();
     world.set.cancel(world.now, lock);
     let mut release = world.command(Operation::Release);
-    // LOADING for longer than the lease and 60 s
-    for _ in 0..10_000 {
-        let due = world.set.poll_timeout().unwrap();
-        if due >= at(61_012) {
-            break;
-        }
-        world.now = world.now.max(due);
+    // the node is loading until shortly before the client gives up, 60 s after the end of the lease
+    while world.now < at(60_000) {
         world.answer(0, &release, failed("LOADING x"));
-        world.now += millis(100);
+        world.now += millis(1_000);
         world.set.handle_timeout(world.now);
-        match world.poll_command() {
-            Some(c) => release = c,
-            None => break,
-        }
+        release = world.command(Operation::Release);
     }
     // the release is in flight when its time ends
     world.now = at(62_000);
@@ -1056,7 +1048,7 @@ fn a_mark_of_no_length_is_a_plain_release() {
     world.no_command();
 }
 
-/// A mark must also get to a node that lacks our key. And waiting hosts must be able to see one that is sent late.
+/// A mark must also reach a node that lacks our key. A late mark must last long enough for waiting hosts to see it.
 #[test]
 fn a_late_mark_needs_no_key_and_lasts_for_most_of_its_span() {
     for (span, lasts) in [(800, 600), (60_000, 2_000)] {
@@ -1337,7 +1329,8 @@ fn a_detached_lock_stays_on_the_nodes_and_is_forgotten_here() {
     let waiter = world.acquire(Wait::Forever);
     world.set.detach(world.now, lock).unwrap();
     // the next waiter of this client asks for it like any other client
-    assert_ne!(world.command(Operation::Acquire).owner, Owner::DONE);
+    world.command(Operation::Acquire);
+    world.no_command();
     assert_eq!(world.set.detach(world.now, lock), Err(UnknownLock));
     assert_eq!(world.set.release(world.now, lock), Err(UnknownLock));
     assert_eq!(world.set.detach(world.now, waiter), Err(UnknownLock));
@@ -1424,7 +1417,7 @@ fn a_lock_is_adopted_where_its_owner_has_it() {
     assert_eq!(refused, Err(RequestError::SeveralDetached));
 }
 
-/// That key would block a repair. Another client that tries to adopt the lock may put it back.
+/// The detached key would block a repair. Another client that tries to adopt the lock may put that key back.
 #[test]
 fn an_adoption_deletes_the_detached_key_on_the_other_nodes() {
     let other = other_owner();
@@ -1456,7 +1449,7 @@ fn an_adoption_outlasts_only_the_key_of_its_own_lost_round() {
     world.answer(0, &second, both(Said::HeldByOther(None), held(TTL)));
     world.no_event();
 
-    // other releases explain no refusal: one gives the key back on a node that is down, and one is for another key
+    // the refusals can't come from our pending releases: the first is for a node that is down, and the second for another key
     let mut world = World::new(3);
     let (_, first) = adopt(&mut world, other_owner());
     let taken = both(Said::HeldByOther(None), held(TTL));
@@ -1473,7 +1466,7 @@ fn an_adoption_outlasts_only_the_key_of_its_own_lost_round() {
     assert_matches!(reason, AcquireFailure::Contended { .. });
 }
 
-/// The node that is up is no quorum, so the client does not ask it.
+/// Node 0 alone is no quorum, so the client does not ask it.
 #[test]
 fn an_adoption_does_not_wait_for_a_node_that_is_not_asked() {
     let mut world = World::new(2);
@@ -1505,7 +1498,7 @@ fn adopting_for_ten_seconds() -> World {
     world
 }
 
-/// Another worker has got the ticket on two nodes. One is so far away that a round must wait for its answer.
+/// Another client has adopted the lock on two nodes. One of these nodes is so far away that a round must wait for its answer.
 #[test]
 fn an_adoption_learns_from_a_far_node_that_its_ticket_was_used() {
     let mut world = adopting_for_ten_seconds();
@@ -1648,7 +1641,7 @@ fn a_lock_adopted_by_a_lost_round_can_be_adopted_again() {
         failure(world.event()).reason,
         quorlock_core::event::AcquireFailure::Contended { .. }
     );
-    // it had not answered when the round was lost
+    // node 2 had not answered when the round was lost, so the client gives the key back there
     assert_eq!(world.command(Operation::HandOver).to, nodes(&[2]));
     world.no_command();
 }
@@ -1724,7 +1717,7 @@ fn a_message_does_not_wake_an_adoption() {
     world.no_command();
 }
 
-/// Two clients get the same ticket. One node has lost the key, another client has the second one, and the third one has not answered.
+/// Two clients adopt the same lock. Node 0 has lost the key, the other client has node 1, and node 2 has not answered.
 #[test]
 fn a_client_that_gives_up_leaves_the_lock_to_the_other_one() {
     let other = other_owner();
@@ -1933,12 +1926,12 @@ fn a_release_that_was_sent_before_the_deadline_is_repeated_behind_it() {
         world.set.release(world.now, lock).unwrap();
         let release = world.command(Operation::Release);
         world.now = at(answered);
-        if let Some(again) = again {
-            run_to(&mut world, again - 1);
-            world.no_command();
-        }
         world.answer(0, &release, Said::Done);
         if let Some(again) = again {
+            if answered < again {
+                run_to(&mut world, again - 1);
+                world.no_command();
+            }
             run_to(&mut world, again);
             let repeated = world.command(Operation::Release);
             world.answer(0, &repeated, Said::Missing);

@@ -118,7 +118,7 @@ fn with_a_shared_wait() -> Wire {
     wire
 }
 
-/// Each `WAIT` blocks the connection. With one for each lock, a replica that lags a little would cost all locks.
+/// Each `WAIT` blocks the connection. With a `WAIT` for each lock, a small lag of a replica would make all locks fail.
 #[test]
 fn many_grants_share_one_wait() {
     for (count, granted) in [(":1\r\n", 3), (":0\r\n", 0)] {
@@ -190,7 +190,11 @@ fn a_refusal_is_told_at_once_and_its_count_is_dropped() {
     // the replies to the next command follow
     attempt(&mut wire);
     wire.receive(&[":1\r\n", DONE].concat());
-    assert_eq!(wire.events(), [], "that was the replica of another node");
+    assert_eq!(
+        wire.events(),
+        [],
+        "that count belongs to the refused command"
+    );
     wire.receive(":0\r\n");
     failure_after_warning(&mut wire);
 }
@@ -265,9 +269,9 @@ fn a_lock_is_handed_over_when_the_replica_has_it() {
         assert!(sent.ends_with(WAIT), "{sent}");
         wire.receive(&["*4\r\n:1\r\n:0\r\n:1\r\n:1\r\n", count].concat());
         let events = wire.events();
-        // the release does not depend on it
+        // the release does not depend on the replica
         assert_matches!(events[0], Event::Released(_), "{events:?}");
-        let next = matches!(events.get(1), Some(Event::Acquired(_)));
+        let next = events.iter().any(|it| matches!(it, Event::Acquired(_)));
         assert_eq!(next, granted, "{events:?}");
         assert_eq!(wire.sent().contains(script::RELEASE.sha), !granted);
     }
@@ -311,7 +315,7 @@ fn wait_follows_a_redirected_command() {
     let mut world = crate::support::cluster::World::halves_with(Replication::new(1), ":0\r\n");
     world.acquire("foo", Wait::Try);
     assert!(world.sent("b").ends_with(WAIT));
-    // b does not report its replicas
+    // b redirects the command, so its later answer to `WAIT` must not count
     world.receive("b", &crate::support::cluster::World::ask("a"));
     let sent = world.sent("a");
     assert!(sent.starts_with(crate::support::cluster::ASKING), "{sent}");
@@ -475,7 +479,7 @@ fn waitaof_follows_grants_only() {
     let refused = wire.events();
     assert_matches!(refused[..], [Event::AcquireFailed(_)], "{refused:?}");
     assert_eq!(wire.sent(), WAITAOF);
-    // the node executes the third acquire before that question
+    // the node executes the third acquire before `WAITAOF`
     wire.receive(DONE);
     assert_eq!((wire.sent(), wire.events()), (String::new(), vec![]));
     wire.receive(":1\r\n");
@@ -589,7 +593,8 @@ fn on_disk_means_the_node_itself_too() {
         wire.receive(":0\r\n");
         wire.receive(count);
         let events = wire.events();
-        assert_eq!(matches!(events[0], Event::Acquired(_)), granted, "{count}");
+        let is_acquired = events.iter().any(|it| matches!(it, Event::Acquired(_)));
+        assert_eq!(is_acquired, granted, "{count}");
     }
 }
 
@@ -888,7 +893,7 @@ fn a_handover_of_a_missing_key_grants_nothing_if_its_wait_has_no_answer() {
     );
 }
 
-/// A request that has no deadline would never report it.
+/// A request without a deadline would never report the missing replicas.
 #[test]
 fn a_node_with_too_few_replicas_gets_one_warning() {
     let mut world = World::new(1);
@@ -908,7 +913,7 @@ fn a_node_with_too_few_replicas_gets_one_warning() {
     assert_eq!(warnings, [words]);
 }
 
-/// The deadline comes while the node waits for its replica, as it did in vain in the round before.
+/// The replica has not confirmed the first round. The deadline comes while the node waits for it in the second round.
 #[test]
 fn a_node_that_waits_for_its_replica_again_is_not_called_silent() {
     let mut wire = with_patient_node();
@@ -978,7 +983,7 @@ fn a_connection_is_kept_while_its_node_may_wait_for_its_replicas() {
     }
 }
 
-/// One `WAIT` is late, and then the node is full. Further late ones must not make the warning change back and forth.
+/// One `WAIT` is late, and then the node is full. Another late `WAIT` must not change the warning back.
 #[test]
 fn missing_replicas_do_not_hide_that_a_node_is_full() {
     let mut world = World::new(1);

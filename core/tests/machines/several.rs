@@ -10,7 +10,7 @@ use quorlock_core::{
     LockId, RequestError, Ttl, TtlError, Wait,
 };
 
-use crate::support::told::{LEFT, await_next_poll, connect, world_of};
+use crate::support::told::{LEFT, asks_by, await_next_poll, connect, world_of};
 use crate::support::{
     CLIENT_ID, Command, Said, TTL, World, acquired, at, config, failed, failure, held, millis,
     node, nodes, released,
@@ -75,7 +75,7 @@ fn a_node_that_lost_one_key_is_repaired_or_released() {
     world.answer(2, &extend, Said::Missing);
     let heal = world.command(Operation::Repair);
     assert_eq!((heal.to, &heal.keys), (nodes(&[2]), &acquire.keys));
-    // another client has taken this key; the other key still belongs to the lock there
+    // on node 2, another client has taken one key, and the lock still has the other key
     world.answer(2, &heal, held(900));
     world.set.release(world.now, lock).unwrap();
     assert_eq!(world.command(Operation::Release).to, nodes(&[0, 1, 2]));
@@ -185,7 +185,7 @@ fn a_request_is_checked_key_by_key() {
     assert_eq!(refused(&["a", ""]), Some(RequestError::EmptyKey));
     let own = RequestError::ReservedKey;
     assert_eq!(refused(&["a", "quorlock:armed"]), Some(own));
-    assert_eq!(refused(&["a", "foo"]), None, "slots are a cluster's");
+    assert_eq!(refused(&["a", "foo"]), None, "only a cluster has slots");
 }
 
 #[test]
@@ -238,25 +238,6 @@ fn refuse(world: &mut World, command: &Command) {
     world.answer_all(command, &held(LEFT));
 }
 
-/// Whether the waiter asks again by `millis`.
-fn asks_by(world: &mut World, millis: u64) -> bool {
-    let mut asked = next(world);
-    while asked.is_none()
-        && world
-            .set
-            .poll_timeout()
-            .is_some_and(|due| due <= at(millis))
-    {
-        world.no_event();
-        world.now = world
-            .now
-            .max(world.set.poll_timeout().unwrap_or(at(millis)));
-        world.set.handle_timeout(world.now);
-        asked = next(world);
-    }
-    asked.is_some_and(|command| command.operation() == Operation::Acquire)
-}
-
 /// A waiter for two keys that other clients hold on all nodes. It was refused, has subscribed, and was refused again.
 fn waiting(count: usize) -> (World, LockId) {
     let mut world = listening_world(count, 1_024);
@@ -285,7 +266,10 @@ fn a_refused_waiter_subscribes_to_each_key_and_tries_again() {
     await_next_poll(&mut world);
     assert!(!asks_by(&mut world, LEFT), "nothing but the timer");
     let behind = LEFT + 8;
-    assert!(asks_by(&mut world, behind), "2 ms and up to 5 ms behind it");
+    assert!(
+        asks_by(&mut world, behind),
+        "soon after the lease has ended"
+    );
 }
 
 #[test]
@@ -651,6 +635,8 @@ fn after_a_round_that_a_rival_has_won_the_next_latch_waiter_pauses() {
         assert_eq!(asks_by(&mut world, 2), !pauses, "{left} ms left");
         if pauses {
             world.now = at(2 + 2 * 16);
+            world.set.handle_timeout(world.now);
+            failure(world.event());
             assert!(asks_by(&mut world, 2 + 2 * 16));
             assert_eq!(*world.last.unwrap().keys, ["a", "c"]);
         }
@@ -761,9 +747,8 @@ fn a_message_wakes_the_first_waiter_for_the_key_and_waiters_for_several_keys() {
     world.acquire_key("a", Wait::Forever);
     let first = next(&mut world).unwrap();
     refuse(&mut world, &first);
+    assert_eq!(next(&mut world), None, "already subscribed");
     assert!(!asks_by(&mut world, 0));
-    let heard = next(&mut world);
-    assert_eq!(heard, None, "already subscribed");
     free(&mut world, 0, A);
     let mut kinds = Vec::new();
     while asks_by(&mut world, 10) {

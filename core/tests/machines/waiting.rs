@@ -310,6 +310,7 @@ fn a_message_behind_the_refusal_counts_before_the_round_is_over() {
     world.answer(0, &command, held(LEFT));
     free(&mut world, 0);
     world.answer(1, &command, held(LEFT));
+    assert_eq!(world.command(Operation::Release).to, nodes(&[2]));
     world.answer(2, &command, held(LEFT));
     assert!(!asks_by(&mut world, 10), "two of three refuse");
     free(&mut world, 2);
@@ -498,7 +499,7 @@ fn a_head_start_outlasts_a_subscription_that_ends_at_once() {
     assert!(asks_by(&mut world, 122));
 }
 
-/// A job without an interval ends like this. Its client must not keep the key from all others.
+/// A job without an interval finishes without a mark. Its client must not keep the key from all others.
 #[test]
 fn a_finish_without_a_mark_ends_a_turn_too() {
     let mut world = after_a_rival();
@@ -602,7 +603,7 @@ fn a_waiter_that_is_skipped_fails_for_the_reason_of_the_one_before_it() {
     assert_matches!(last.reason, AcquireFailure::Contended { .. }, "{last:?}");
 }
 
-/// Only an adoption takes this answer for a missing key.
+/// Only an adoption reads this answer as "the key is missing".
 #[test]
 fn a_key_without_a_ttl_is_reported_as_held() {
     let mut world = World::new(1);
@@ -627,7 +628,10 @@ fn unexpected_messages_are_ignored() {
     }
     await_next_poll(&mut world);
     assert!(!asks_by(&mut world, LEFT));
-    world.set.handle_message(now, node(7), CHANNEL, b"free");
+    world
+        .set
+        .handle_message(world.now, node(7), CHANNEL, b"free");
+    assert!(!asks_by(&mut world, LEFT + 1));
 }
 
 #[test]
@@ -685,7 +689,10 @@ fn a_waiter_asks_soon_after_its_subscription_broke() {
     let command = world.last.clone().unwrap();
     refuse(&mut world, &command);
     await_next_poll(&mut world);
-    assert!(!asks_by(&mut world, LEFT), "two of three tell enough");
+    assert!(
+        !asks_by(&mut world, LEFT),
+        "two subscriptions of three are enough"
+    );
 }
 
 #[test]
@@ -701,7 +708,10 @@ fn without_a_quorum_of_subscriptions_a_waiter_polls() {
     assert_eq!(world.command(Operation::Subscribe).to, nodes(&[0, 1]));
     let command = world.command(Operation::Acquire);
     refuse(&mut world, &command);
-    assert!(asks_by(&mut world, 11), "a round's pause and not a lease");
+    assert!(
+        asks_by(&mut world, 11),
+        "it polls, and does not wait for the lease"
+    );
 }
 
 #[test]
@@ -758,6 +768,7 @@ fn a_refused_subscription_does_not_end_the_others() {
     let listen = world.command(Operation::Subscribe);
     world.answer(0, &listen, failed("NOPERM no channel"));
     while world.next_command().is_some() {}
+    assert!(!asks_by(&mut world, 100), "the first waiter polls");
     world.down(0);
     connect(&mut world, 0);
     let commands = core::iter::from_fn(|| world.next_command());
@@ -813,7 +824,7 @@ fn a_subscription_outlasts_its_waiter_for_a_while() {
     assert_eq!(
         last.operation(),
         Operation::Unsubscribe,
-        "ten seconds after the first one had it"
+        "ten seconds after the first waiter got the lock"
     );
     world.answer(0, &last, Said::Done);
     assert_eq!(world.set.poll_timeout(), None);

@@ -34,6 +34,8 @@ pub(crate) struct World {
     ahead: VecDeque<Command>,
     /// Events that no test has taken yet.
     events: VecDeque<Event>,
+    /// Whether `run_to` has stopped early, and the test has not looked at the outputs since.
+    has_stopped_early: bool,
 }
 
 /// A command with direct access to the fields of its request.
@@ -107,7 +109,7 @@ pub(crate) enum Said {
     NotArmed,
     NotNext(Duration),
     OtherMaxTtl(u64),
-    /// The client has not sent the command, because the node is full.
+    /// The client has not sent the command, because too many other commands wait for the node.
     Overloaded,
     Quarantined(Duration),
     Refused(ServerError),
@@ -226,7 +228,7 @@ pub(crate) const CLIENT_ID: ClientId = ClientId::from_random(*b"drawn by a child
 pub(crate) fn config(count: usize) -> Config {
     let nodes = (0..count).map(|index| NodeConfig::new(format!("n{index}")));
     let mut config = Config::new(nodes, CLIENT_ID, 1);
-    // without jitter, times are exact; jitter has its own test
+    // `Lost` comes exactly at the end of validity; the earlier notice has its own tests
     config.timing.lost_notice = Duration::ZERO;
     // these features have their own tests
     config.restart_check = RestartCheck::Off;
@@ -279,6 +281,7 @@ impl World {
             last: None,
             ahead: VecDeque::new(),
             events: VecDeque::new(),
+            has_stopped_early: false,
         }
     }
 
@@ -408,6 +411,7 @@ impl World {
 
     /// Sorts the outputs by kind, so that a test can look at one kind.
     fn take_all(&mut self) {
+        self.has_stopped_early = false;
         loop {
             match self.set.poll() {
                 NextStep::Event(event) => self.events.push_back(event),
@@ -422,7 +426,9 @@ impl World {
         self.ahead.extend(commands);
     }
 
+    #[track_caller]
     pub(crate) fn no_command(&mut self) {
+        assert!(!self.has_stopped_early, "too little time has passed");
         assert_eq!(self.next_command(), None);
     }
 
@@ -431,7 +437,9 @@ impl World {
         self.next_event().expect("an event")
     }
 
+    #[track_caller]
     pub(crate) fn no_event(&mut self) {
+        assert!(!self.has_stopped_early, "too little time has passed");
         assert_eq!(self.next_event(), None);
     }
 
@@ -444,26 +452,22 @@ impl World {
         }
     }
 
-    /// Lets time pass until `millis`, and fires all timers. Checks that each timer leads to a later one, or to an output.
+    /// Lets time pass until `millis`, and fires the timers. Stops early if a timer causes a command or an event.
     pub(crate) fn run_to(&mut self, millis: u64) {
         let end = at(millis);
-        for _ in 0..10_000 {
-            match self.set.poll_timeout() {
-                Some(due) if due <= end && due > self.now => {
-                    self.now = due;
-                    self.set.handle_timeout(due);
-                    let next = self.set.poll_timeout();
-                    assert!(
-                        next.is_none_or(|next| next > due || next == self.now),
-                        "no progress"
-                    );
-                    if next == Some(due) {
-                        return;
-                    }
-                }
-                Some(due) if due <= self.now => return,
-                _ => break,
+        // earlier outputs must not stop the time
+        self.take_all();
+        while let Some(due) = self.set.poll_timeout().filter(|due| *due <= end) {
+            self.now = self.now.max(due);
+            self.set.handle_timeout(self.now);
+            let outputs = self.ahead.len() + self.events.len();
+            self.take_all();
+            if self.ahead.len() + self.events.len() > outputs {
+                self.has_stopped_early = self.now < end;
+                return;
             }
+            let next = self.set.poll_timeout();
+            assert!(next.is_none_or(|it| it > self.now), "a timer stays due");
         }
         self.now = end;
         self.set.handle_timeout(end);
@@ -501,7 +505,7 @@ pub(crate) fn clock(world: &World, ahead_us: u64) -> ClockSample {
     }
 }
 
-/// Lets time pass and ignores events.
+/// Drops the events so far, and then calls [`World::run_to`].
 pub(crate) fn run_to(world: &mut World, millis: u64) {
     while world.poll_event().is_some() {}
     world.run_to(millis);

@@ -57,7 +57,7 @@ pub(crate) fn waiting_in(mut world: World) -> World {
     world
 }
 
-/// The waiter asks once before [`LEFT`] is over, because that may be a short lease that its owner renews. It is not renewed.
+/// Checks that the waiter asks once before [`LEFT`] is over, in case the holder renews. The nodes refuse, and show no renewal.
 pub(crate) fn await_next_poll(world: &mut World) {
     assert!(!asks_by(world, LEFT * 3 / 8 - 1));
     assert!(asks_by(world, LEFT * 3 / 4));
@@ -91,9 +91,24 @@ pub(crate) fn pass(world: &mut World, millis: u64) {
     }
 }
 
-/// Whether the waiter asks again by `millis`.
+/// Whether the waiter asks again by `millis`. Skips the releases of lost rounds, and panics at any other command.
+#[track_caller]
 pub(crate) fn asks_by(world: &mut World, millis: u64) -> bool {
-    pass(world, millis);
-    let command = world.next_command();
-    command.is_some_and(|command| command.operation() == Operation::Acquire)
+    loop {
+        match world.next_command().map(|it| it.operation()) {
+            Some(Operation::Acquire) => return true,
+            Some(Operation::Release) => {}
+            Some(other) => panic!("an unexpected command: {other:?}"),
+            None if world.set.poll_timeout().is_some_and(|it| it <= at(millis)) => {
+                let earlier = world.events.len();
+                world.run_to(millis);
+                // a waiter that has failed would not ask either
+                assert_eq!(world.events.get(earlier), None);
+            }
+            None => {
+                world.now = world.now.max(at(millis));
+                return false;
+            }
+        }
+    }
 }

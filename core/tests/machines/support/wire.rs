@@ -82,7 +82,7 @@ impl Wire {
         Self::ready_with(config, &info(RUN))
     }
 
-    /// The same, where the server says this about itself.
+    /// Like [`ready`](Self::ready), with these replies to the handshake; see [`info`].
     pub(crate) fn ready_with(config: Config, info: &str) -> Self {
         let mut wire = Self::new(config);
         wire.connect();
