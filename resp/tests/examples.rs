@@ -39,7 +39,7 @@ impl Drop for Running {
     }
 }
 
-/// Answers all commands of one connection.
+/// Starts a server that serves one connection after the other. Returns its address.
 fn start_server() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();

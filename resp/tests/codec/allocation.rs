@@ -123,7 +123,7 @@ fn short_frames_have_one_allocation_of_their_own() {
     }
 }
 
-/// one for the frame, and one for the tape if there are several values
+/// The frame needs one allocation. Its tape needs another if there are several values.
 #[test]
 fn long_frames_share_the_buffer() {
     let bulk = format!("$300\r\n{}\r\n", "x".repeat(300));

@@ -29,6 +29,7 @@ fn read_in_pieces(limits: DecodeLimits, stream: &[u8], size: usize) -> Verdict {
     for piece in stream.chunks(size) {
         input.extend_from_slice(piece);
         loop {
+            let before = input.clone();
             match decoder.decode(&mut input) {
                 Ok(Some(command)) => {
                     let shown = command
@@ -38,7 +39,7 @@ fn read_in_pieces(limits: DecodeLimits, stream: &[u8], size: usize) -> Verdict {
                 }
                 Ok(None) => break,
                 Err(error) => {
-                    assert!(!input.is_empty(), "the input is left as it was");
+                    assert_eq!(input, before, "the input is left as it was");
                     assert_eq!(decoder.decode(&mut input), Err(error), "errors are sticky");
                     return (commands, Err(error));
                 }
@@ -84,7 +85,7 @@ fn lines_of_words() {
     );
 }
 
-/// each line, with the answer of Redis 7.0 to `ECHO`
+/// The expected values are the replies of Redis 7.0 to `ECHO`.
 #[test]
 fn quotes() {
     for (word, read) in [

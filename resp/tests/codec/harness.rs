@@ -45,7 +45,7 @@ pub(crate) fn read<'a>(
                 Ok(None) => {
                     assert!(
                         decoder.needed() > 0,
-                        "a read of nothing is the end of a stream"
+                        "`needed` is 0, but a read of 0 bytes looks like the end of the stream"
                     );
                     break;
                 }

@@ -29,7 +29,7 @@ fn entries_times_two() {
 }
 
 /// resp-rs #52: 121 KB of nested headers reserved 351 MB. Here, a frame needs at most its tape: 16 bytes for each value that
-/// has arrived, and twice that while the tape grows.
+/// has arrived, and up to three times that while the tape grows.
 #[test]
 fn memory_follows_what_arrived() {
     let mut headers = String::new();
@@ -192,7 +192,7 @@ fn no_byte_is_examined_a_third_time() {
     }
 }
 
-/// lines are examined, but not the text of bulk strings: otherwise the counter would prove nothing
+/// The counter includes lines, but not the text of bulk strings. The test above relies on it.
 #[test]
 fn the_count_of_what_is_examined_is_true() {
     let examined = |stream: &str| {

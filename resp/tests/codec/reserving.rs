@@ -4,7 +4,7 @@ use allocation_counter::measure;
 use bytes::BytesMut;
 use quorlock_resp::encode::{self, Argument, Prepared};
 
-/// longer than the commands that use the fixed room
+/// Too long for the fast path of the encoder.
 const LONG: [u8; 700] = [b'x'; 700];
 
 /// Writes to an empty buffer. This must need one allocation of the exact size.
@@ -37,7 +37,7 @@ fn an_empty_buffer_gets_what_is_needed() {
     });
 }
 
-/// wherever the free room in the buffer begins
+/// It does not matter how many bytes the buffer already holds.
 #[test]
 fn a_buffer_with_room_does_not_grow() {
     for used in [0, 1, 40, 200, 1_000] {

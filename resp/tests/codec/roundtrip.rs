@@ -1,5 +1,7 @@
 //! Encoding and decoding are inverse to each other.
 
+use core::assert_matches;
+
 use bytes::BytesMut;
 use proptest::prelude::*;
 use quorlock_resp::{DecodeLimits, Decoder, Frame, Protocol, Value, encode};
@@ -119,7 +121,7 @@ fn frame(bytes: &[u8]) -> Frame {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..Default::default() })]
 
-    /// inside an array, so that an attribute before the value belongs to the result
+    /// The tree is wrapped in an array, because `encode::value` omits the attributes of the outermost value.
     #[test]
     fn trees_come_back(tree in tree()) {
         let mut sent = BytesMut::new();
@@ -140,6 +142,13 @@ proptest! {
         tree.write(&mut sent);
         let mut once = BytesMut::new();
         encode::value(&mut once, frame(&sent).value(), Protocol::Resp2);
+        let written = frame(&once);
+        let mut values = vec![written.value()];
+        while let Some(value) = values.pop() {
+            use Value::{Array, Bulk, Error, Integer, Null, Simple};
+            assert_matches!(value, Array(_) | Bulk(_) | Error(_) | Integer(_) | Null | Simple(_));
+            values.extend(value.as_items().into_iter().flatten());
+        }
         let mut twice = BytesMut::new();
         encode::value(&mut twice, frame(&once).value(), Protocol::Resp2);
         prop_assert_eq!(once, twice);

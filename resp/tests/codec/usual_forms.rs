@@ -10,7 +10,7 @@ const NARROW: DecodeLimits = DecodeLimits {
     ..DecodeLimits::DEFAULT
 };
 
-/// alone, and between others in an array, where a loop reads one after the other
+/// Compares the fast and the slow path on a value: alone, and as an element of an array.
 fn both_ways_agree(value: &[u8]) {
     let between = [b"*3\r\n:1\r\n", value, b"+a longer end\r\n"].concat();
     for stream in [value, &between] {
@@ -58,7 +58,7 @@ fn numbers_of_any_length() {
             for odd in ["", ":", "/", "x", ".", "e", ".5", "-", "\r"] {
                 for kind in [":", ",", "("] {
                     let number =
-                        &(first.to_owned() + "0785631942").repeat(3)[..digits.max(first.len())];
+                        &(first.to_owned() + &"0785631942".repeat(3))[..digits.max(first.len())];
                     both_ways_agree(format!("{kind}{number}{odd}\r\n").as_bytes());
                 }
             }
