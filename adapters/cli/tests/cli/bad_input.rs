@@ -113,7 +113,8 @@ fn a_duration_that_overflows() {
     assert_eq!(outcome(run_on(&[], &precise)).code(), 0);
 }
 
-/// `unlock` would ask another shard and call the lock free, and `arm` would store another longest lease.
+/// If they ignored the variable, `unlock` would ask another shard and call the lock free,
+/// and `arm` would store another longest lease.
 #[test]
 fn each_subcommand_refuses_a_misspelled_variable() {
     for (name, words) in [
@@ -562,10 +563,12 @@ fn a_wrong_variable_is_named() {
     let mut command = quorlock();
     command.args(["run", "--restart-check", "on", "key", "--", "true"]);
     let outcome = outcome(command);
+    let words = "'on' for '--restart-check";
+    assert!(outcome.stderr.contains(words), "{}", outcome.stderr);
     assert!(!outcome.stderr.contains("variable"), "{}", outcome.stderr);
 }
 
-/// The line of usage has all options that are set, also those from other variables.
+/// The usage line in an error lists all options that are set, even those from unrelated variables.
 #[test]
 fn a_conflict_or_a_missing_key_names_no_unrelated_variable() {
     for (line, expected) in [

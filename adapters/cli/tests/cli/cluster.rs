@@ -97,7 +97,7 @@ fn status_fails_if_the_urls_lead_to_different_clusters() {
     assert!(ran.stderr.contains(&down), "{}", ran.stderr);
 }
 
-/// The client does not need this seed yet, and would refuse it when it does.
+/// The client would refuse this seed, but only later, when it needs the seed.
 #[test]
 fn status_warns_of_a_seed_that_is_in_no_cluster() {
     let servers = [
@@ -111,7 +111,7 @@ fn status_warns_of_a_seed_that_is_in_no_cluster() {
     assert!(ran.stderr.contains(&warning), "{}", ran.stderr);
 }
 
-/// They would take the cluster that answers first for the only one, and miss the holder on the other.
+/// `unlock`, `list` and `watch` would use only the cluster that answers first, and miss a holder on the other cluster.
 #[test]
 fn no_lock_is_read_or_removed_if_the_urls_lead_to_different_clusters() {
     let servers = [(); 2].map(|()| whole_cluster(Options::new()));
@@ -260,7 +260,7 @@ fn a_missing_permission_to_read_the_slots_is_named() {
         let arguments = [&["--cluster"], &command[1..]].concat();
         let ran = outcome(quorlock_on(command[0], &[server.url()], &arguments));
         assert!(ran.stderr.contains("+cluster|slots"), "{}", ran.stderr);
-        assert!(!ran.stderr.contains("not answered"), "{}", ran.stderr);
+        assert!(!ran.stderr.contains("are ready"), "{}", ran.stderr);
     }
 }
 
@@ -442,7 +442,7 @@ fn list_notices_a_seed_that_is_cut_off() {
     let seed = Server::start(&Options::new().with_line("cluster-enabled yes"));
     let mut connection = Connection::to(&seed);
     connection.add_slots(1..16_384);
-    // so the client gets its map from the primary
+    // the seed refuses to show its map, so the client gets the map from the primary
     connection.order(&["ACL", "SETUSER", "default", "-cluster|slots"]);
     let seeds = [primary.url(), seed.url()];
     let list = outcome(quorlock_on("list", &seeds, &["--cluster"]));
@@ -476,7 +476,7 @@ fn status_and_list_ignore_a_seed_that_knows_no_slots() {
     assert_eq!(alone.code(), 69, "{}", alone.stderr);
 }
 
-/// `list` reads this key to see whether the cluster is down.
+/// `list` reads the key `quorlock:probe` to see whether the cluster is down.
 #[test]
 fn list_goes_on_if_the_slot_of_its_probe_has_no_primary() {
     let _turn = turn::take();
@@ -521,7 +521,8 @@ fn list_may_be_incomplete_if_a_slot_gets_its_primary_during_the_scan() {
     assert!(list.stderr.contains(why), "{}", list.stderr);
 }
 
-/// As in Docker. A command that started under a lock from the seed would be killed, because no renewal reaches the primary.
+/// A node in Docker may announce an unreachable address.
+/// A command that started under a lock from the seed would be killed, because no renewal reaches the primary.
 #[test]
 fn no_command_starts_if_the_announced_address_can_not_be_reached() {
     let server =

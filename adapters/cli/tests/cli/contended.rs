@@ -98,7 +98,8 @@ fn compare(nodes: usize, troubled: usize, trouble: Trouble) {
             program.display()
         );
         let ours = program == Path::new(env!("CARGO_BIN_EXE_quorlock"));
-        // on a quiet machine, it is at least half; if the votes stay split, it is a few percent
+        assert!(!ours || all_up > 0, "no job has run with all nodes up");
+        // on a quiet machine, at least half as many jobs run; if the votes stay split, only a few percent do
         assert!(!ours || with_trouble * 5 >= all_up, "too few jobs");
     }
     fleet.iter().for_each(Server::resume);

@@ -91,7 +91,7 @@ fn without_a_lock_some_are_lost() {
     finish_all(processes);
     assert!(
         counted(&marks) < PROCESSES * 10,
-        "the file alone loses nothing: this test proves nothing"
+        "no increment was lost without a lock, so the other counter tests prove nothing"
     );
 }
 
@@ -131,7 +131,7 @@ fn through_the_library_none_is_lost() {
 
 /// One process of [`through_the_library_none_is_lost`], which starts this binary with [`WORKER`] set.
 #[test]
-#[ignore = "no test but a process of through_the_library_none_is_lost"]
+#[ignore = "a helper process that through_the_library_none_is_lost starts"]
 fn worker() {
     let nodes = std::env::var(WORKER).expect("started by the test");
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -109,7 +109,7 @@ fn too_few_file_descriptors_are_an_error_and_no_panic() {
             &["--wait", "0", "key", "--", "true"],
         );
         let outcome = outcome(through(&["sh", "-c", &script, "sh"], &quorlock));
-        // a longer wait is enough to notice that no node can be reached
+        // with enough descriptors, `quorlock` finds that no node can be reached
         assert!(
             [69, 71].contains(&outcome.code()),
             "{limit}: {}",
@@ -157,12 +157,14 @@ fn an_output_file_that_may_not_grow_is_reported() {
 
 #[test]
 fn a_bad_argument_can_not_control_the_terminal() {
-    let mut command = run_on(&[], &["--ticket", "\x1b]0;title\x07", "true"]);
+    let mut command = run_on(&[], &["--quorum", "\x1b]0;title\x07", "key", "true"]);
     // as in a terminal
     command.env("CLICOLOR_FORCE", "1");
     let outcome = outcome(command);
     assert_eq!(outcome.code(), 64, "{}", outcome.stderr);
-    assert!(outcome.stderr.contains("--ticket"), "{}", outcome.stderr);
+    // this error quotes the value; an error about a ticket would not
+    let quotes = outcome.stderr.contains("invalid value");
+    assert!(quotes, "{}", outcome.stderr);
     assert!(!outcome.stderr.contains("\x1b]"), "{:?}", outcome.stderr);
 }
 
@@ -395,7 +397,7 @@ fn a_short_wait_for_a_server_that_pauses_writes_points_to_status() {
     assert!(told.stdout.contains("paused"), "{}", told.stdout);
 }
 
-/// The nodes work, so "no answer" alone would send the user to the wrong place.
+/// The nodes work, but "no answer" alone would make the user suspect them.
 #[test]
 fn a_single_try_with_a_lease_too_short_for_distant_nodes_says_what_helps() {
     let _turn = turn::take();

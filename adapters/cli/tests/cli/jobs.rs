@@ -91,7 +91,7 @@ fn a_job_names_the_node_that_lacks_its_mark() {
     }
 }
 
-/// Such a mark can be gone before `quorlock` looks for it.
+/// A mark of 5 ms can be gone before `quorlock` looks for it.
 #[test]
 fn a_short_mark_that_has_ended_is_no_failure() {
     let _turn = turn::take();
@@ -508,7 +508,7 @@ fn a_job_that_ends_during_an_outage_is_marked_afterwards() {
 #[test]
 fn a_frozen_server_does_not_prolong_a_mark() {
     let _turn = turn::take();
-    // the mark has 4 s left; it is over, but hosts that have waited for the server must see it
+    // in the first case, the mark has 4 s left; in the second, its time is over, but hosts that have waited must still see it
     let cases = [("10s", "7s", 1..=4_500), ("1s", "3s", 1..=2_000)];
     turn::at_once(cases, |(ttl, span, left)| {
         let (fleet, marks) = (Fleet::start(1), Marks::new());
@@ -612,7 +612,7 @@ fn a_job_does_not_abandon_a_try_that_waits_for_a_slow_replica() {
     assert!(ran.event("acquired")["waited_ms"].as_f64().unwrap() < 2_700.0);
 }
 
-/// The node refuses the lock at once, but the look for the mark comes behind the `WAIT` of that try.
+/// The node refuses the lock at once, but the command that reads the mark is queued behind the `WAIT` of that try.
 #[test]
 fn a_host_sees_the_mark_although_the_replica_is_gone() {
     let _turn = turn::take();

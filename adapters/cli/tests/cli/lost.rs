@@ -104,7 +104,7 @@ fn dead_before_the_end_of_validity_when_all_nodes_are_stopped() {
         let outcome = finish_after_resume(running, &fleet);
         assert_eq!(outcome.code(), 74, "{}", outcome.stderr);
         let own = outcome.event("lost")["ended_before_ms"].as_f64().unwrap();
-        assert!(own > 0.0, "{own} ms by its own account");
+        assert!(own > 0.0, "quorlock reports a margin of {own} ms");
     }
 }
 
@@ -156,9 +156,10 @@ fn a_chain_of_short_steps_is_dead_in_time_while_a_debugger_holds_the_keeper() {
 
     let _turn = turn::take();
     let (fleet, marks) = (Fleet::start(1), Marks::new());
-    let step = "echo > alive; [ $1 -lt 4000 ] || exit; setsid sh step $(($1 + 1)) &";
+    // a chain that survives ends when the test removes this file
+    let step = "echo > alive; setsid sh step &";
     std::fs::write(marks.path("step"), step).unwrap();
-    let script = "sh step 0; echo $PPID > part; mv part pid";
+    let script = "sh step; echo $PPID > part; mv part pid";
     let (running, keeper) = start(&fleet, &marks, "4s", "0s", script);
     let keeper = nix::unistd::Pid::from_raw(keeper.as_raw_pid());
     if let Err(error) = ptrace::seize(keeper, ptrace::Options::empty()) {
@@ -203,7 +204,7 @@ fn nested_steps_die_together_while_a_debugger_holds_the_keeper() {
     assert_eq!(finish_after_resume(running, &fleet).code(), 74);
 }
 
-/// Killing them takes time. A single process would get `SIGKILL` 150 ms before the end.
+/// Killing many processes takes time. A single process would get `SIGKILL` 150 ms before the end.
 #[test]
 fn a_command_with_many_processes_is_killed_earlier() {
     let _turn = turn::take();
@@ -257,12 +258,13 @@ fn asked_to_end_as_late_as_is_safe() {
     let fleet = Fleet::start(3);
     let marks = Marks::new();
     // `--kill-after` is longer than the available time, so SIGTERM comes a fifth of the lease before SIGKILL
-    let script =
-        "trap 'exit 0' TERM; echo $$ > part; mv part pid; while [ -e pid ]; do sleep 0.02; done";
+    let script = "trap ': > told; exit 0' TERM; echo $$ > part; mv part pid; \
+        while [ -e pid ]; do sleep 0.02; done";
     let (running, pid) = start(&fleet, &marks, "3s", "60s", script);
     let lease = fresh_lease(&fleet, "key", Duration::from_secs(3));
     fleet.iter().for_each(Server::pause);
     let dead = wait_for_death(pid);
+    assert!(marks.path("told").exists(), "killed without SIGTERM");
     let used = dead.duration_since(lease.started);
     println!("ended after {used:?} of 3 s");
     assert!(
@@ -372,7 +374,7 @@ fn a_minority_that_stops_is_no_loss() {
         "{}",
         outcome.stderr
     );
-    // the sockets of the stopped servers still contain the releases
+    // the keys on the stopped servers have expired, and the late commands must not leave a key without a lease
     fleet.iter().for_each(Server::resume);
     wait_until("no key left", || {
         fleet

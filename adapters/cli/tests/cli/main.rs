@@ -1,4 +1,4 @@
-//! Tests the `quorlock` command on real servers. Some tests measure time, so all of them run one after the other.
+//! Tests the `quorlock` command on real servers. Some tests measure time, so most tests take turns; see `turn::take`.
 #![allow(
     clippy::expect_used,
     clippy::indexing_slicing,

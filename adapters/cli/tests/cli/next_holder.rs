@@ -106,7 +106,10 @@ fn writes(event: Event, command: &[&str]) -> (usize, usize) {
         while !log().contains("next") && Instant::now() < deadline {
             thread::sleep(Duration::from_millis(20));
         }
-        fs::remove_file(shell.marks().path("work")).unwrap();
+        // once the next holder has begun, `work` must stay, so that a surviving step goes on to write
+        if !log().contains("next") {
+            fs::remove_file(shell.marks().path("work")).unwrap();
+        }
     }
     let outcome = next.finish();
     assert_eq!(outcome.code(), 0, "{event:?}: {}", outcome.stderr);

@@ -39,7 +39,8 @@ fn the_whole_group_gets_the_signal() {
     let _turn = turn::take();
     let fleet = Fleet::start(1);
     let marks = Marks::new();
-    let script = "sleep 60 & echo $! > part; mv part pid; wait";
+    // the script outlives the signal, or the keeper would end the step anyway
+    let script = "sleep 90 & trap 'wait; exit 143' TERM; echo $! > part; mv part pid; wait";
     let running = run_script(&fleet, &marks, &[], script);
     let grandchild = marks.pid("pid");
     running.signal(Signal::TERM);
@@ -140,8 +141,7 @@ fn a_lost_lock_ends_the_grandchildren_that_ignore_it() {
     let grandchild = marks.pid("pid");
     fleet[0].pause();
     assert_eq!(running.finish().code(), 74);
-    // the child is dead before `quorlock` ends, but init may need a moment to reap it
-    wait_for_death(grandchild);
+    assert!(!lives(grandchild));
 }
 
 #[test]
@@ -176,6 +176,9 @@ fn a_keeper_that_dies_takes_the_command_along() {
     for signal in [Signal::TERM, Signal::INT, Signal::HUP, Signal::STOP] {
         kill_process(keeper, signal).unwrap();
     }
+    // the signals need a moment to take effect
+    thread::sleep(Duration::from_millis(200));
+    assert!(lives(keeper));
     wait_until("the keeper to go on", || {
         let stat = fs::read_to_string(format!("/proc/{keeper}/stat")).unwrap();
         (!stat.contains(") T ")).then_some(())
@@ -606,11 +609,13 @@ fn a_command_that_is_stopped_is_killed_in_time_too() {
     let fleet = Fleet::start(1);
     let marks = Marks::new();
     let script = "echo $$ > part; mv part pid; while [ -e pid ]; do sleep 0.05; done";
-    let running = run_script(&fleet, &marks, &["--ttl", "1s"], script);
+    let running = run_script(&fleet, &marks, &["--ttl", "4s"], script);
     let pid = marks.pid("pid");
     kill_process(pid, Signal::STOP).unwrap();
     fleet[0].pause();
-    wait_for_death(pid);
+    // the lease has begun before the pause
+    let lease_ends = std::time::Instant::now() + Duration::from_secs(4);
+    assert!(wait_for_death(pid) < lease_ends);
     assert_eq!(running.finish().code(), 74);
 }
 
@@ -623,7 +628,7 @@ fn a_quorlock_that_was_stopped_for_a_moment_goes_on() {
         while [ -e pid ] && [ ! -e done ]; do sleep 0.05; done; exit 7";
     let running = run_script(&fleet, &marks, &["--ttl", "6s"], script);
     marks.pid("pid");
-    // the first renewal is due after two seconds, and half of the lease is three seconds
+    // the first renewal is due after 2 s, and `SIGTERM` after 4.4 s
     running.signal(Signal::STOP);
     wait_until("the extension to be late", || {
         (pttl(&fleet[0], "key") < 3_600).then_some(())

@@ -146,7 +146,7 @@ fn the_death_of_the_keeper_ends_the_wait_for_the_lock() {
     assert!(outcome.stderr.contains("not started"), "{}", outcome.stderr);
 }
 
-/// A library that sends `SIGTERM` to its process as soon as that installs a handler for it.
+/// A library that sends `SIGTERM` to its process as soon as the process installs a handler for that signal.
 const SIGNAL_AT_SIGACTION: &str = r#"
     #define _GNU_SOURCE
     #include <dlfcn.h>
@@ -446,7 +446,7 @@ fn under_nohup_a_hangup_is_nothing() {
     assert_eq!(outcome.stdout, "went on\n");
 }
 
-/// How many scripts the server has run since its statistics were reset.
+/// Above zero if the server has run a script since its statistics were reset.
 fn commands(server: &quorlock_tests::servers::Server) -> usize {
     let reply = Connection::to(server).call(&["INFO", "commandstats"]);
     let text = String::from_utf8_lossy(reply.bytes()).into_owned();

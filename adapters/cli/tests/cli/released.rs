@@ -77,7 +77,7 @@ fn a_release_without_answers_is_unverified_until_the_lease_ends() {
     }
 }
 
-/// With the long lease, the release notices it. With the short one, a renewal does.
+/// With the long lease, the release notices the loss. With the short lease, a renewal does.
 #[test]
 fn a_key_that_became_a_list_is_gone() {
     let _turn = turn::take();

@@ -140,6 +140,6 @@ fn the_settings_of_each_service_work() {
         let outcome = running.finish();
         println!("{name}: {}", outcome.stderr);
         assert_eq!((outcome.code(), &*outcome.stdout), (0, "done\n"), "{name}");
-        assert!(outcome.stderr.contains("verified"), "{name}");
+        assert!(outcome.stderr.contains(", verified ("), "{name}");
     }
 }

@@ -73,7 +73,9 @@ fn keys_of_several_shards_have_a_line_each() {
     let told =
         format!("none/none/none\njob-1\njob-3\njob-2\njob-1={odd}\njob-3={odd}\njob-2={even}\n");
     assert_eq!(ran.stdout, told);
-    for released in events(&objects, "released") {
+    let releases = events(&objects, "released");
+    assert_eq!(releases.len(), 2, "{}", ran.stderr);
+    for released in releases {
         assert_eq!(released["verdict"], "verified", "{}", ran.stderr);
     }
     for fleet in &fleets {
@@ -118,6 +120,9 @@ fn when_one_part_is_lost_the_command_ends() {
     let words = "lost `job-1`: it could not be renewed in time; the command was dead";
     assert!(ran.stderr.contains(words), "{}", ran.stderr);
     assert!(!ran.stderr.contains("AFTER"), "{}", ran.stderr);
+    // the key of the other part would have expired by now, even without a release
+    let is_released = |line: &str| line.contains("`job-2`") && line.contains(", verified (");
+    assert!(ran.stderr.lines().any(is_released), "{}", ran.stderr);
     assert_empty(&fleets[0]);
 }
 

@@ -146,7 +146,7 @@ fn list_does_not_call_a_lock_blocked_if_shards_share_some_servers() {
     }
 }
 
-/// If a user forgets the name, a `=` in the URL must not make a name or a host of the password.
+/// A user has forgotten `NAME=`. If the URL has a `=`, no part of its password may appear as a shard name or a host.
 #[test]
 fn what_is_no_shard_is_not_repeated() {
     for url in [
@@ -194,7 +194,7 @@ fn a_stray_character_in_the_name_of_a_shard_is_refused() {
     assert_eq!(outcome(command).code(), 0);
 }
 
-/// `--shard $LIST` without quotes gives this. The second shard may have a password.
+/// `--shard $LIST` without quotes makes the second shard a separate argument. The second shard may have a password.
 #[test]
 fn a_second_shard_without_its_option_does_not_become_the_key() {
     let run = |line: &str| {

@@ -56,7 +56,7 @@ fn ctrl_z_at_the_start_of_the_keeper_suspends_the_job() {
     assert_eq!(shell.marks().wait_for("status"), "7\n");
 }
 
-/// As systemd does when it stops a service.
+/// systemd signals all processes of a service that it stops.
 #[test]
 fn a_signal_to_a_keeper_that_has_just_started_does_not_kill_it() {
     let _turn = turn::take();

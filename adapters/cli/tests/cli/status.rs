@@ -331,7 +331,7 @@ fn unlock_needs_no_votes() {
     let told = outcome(quorlock_on("unlock", &[server.url()], &arguments));
     assert!(told.stdout.contains("0 of 1 nodes vote"), "{}", told.stdout);
     assert_eq!(told.code(), 0, "{}", told.stderr);
-    // so the quarantine does not explain a failure
+    // `unlock` needs no votes, so it must give another reason than the quarantine for a failure
     Connection::to(&server).order(&["SET", "key", "not ours"]);
     let told = outcome(quorlock_on("unlock", &[server.url()], &arguments));
     assert_eq!(told.code(), 69);
@@ -339,7 +339,7 @@ fn unlock_needs_no_votes() {
     assert!(told.stderr.contains("not from quorlock"), "{}", told.stderr);
 }
 
-/// A user who took that key for a failure might delete it by hand.
+/// Without the reason, a user might think that `unlock` has failed, and delete the remaining key by hand.
 #[test]
 fn unlock_says_why_it_leaves_a_key() {
     let _turn = turn::take();
@@ -531,7 +531,7 @@ fn status_warns_of_a_token_counter_that_is_far_ahead() {
     assert!(is_named, "{}", told.stderr);
 }
 
-/// That happens if an operator raises the leases before `--max-ttl`.
+/// An operator has raised the leases, but not yet `--max-ttl`.
 #[test]
 fn status_warns_of_a_lease_above_max_ttl() {
     let _turn = turn::take();
@@ -653,7 +653,7 @@ fn a_frozen_node_does_not_hide_that_distant_nodes_are_full() {
     assert!(told.stdout.contains("OOM"), "{}", told.stdout);
 }
 
-/// The server checks the permissions first, so the handshake's trial on the token counters shows nothing about a replica.
+/// The server checks the permissions first, so the handshake's test write to the counters gets `NOPERM`, not `READONLY`.
 #[test]
 fn a_replica_does_not_vote_for_a_user_without_the_counters() {
     let _turn = turn::take();

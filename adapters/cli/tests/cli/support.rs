@@ -116,7 +116,7 @@ impl Running {
         kill_process(self.pid(), signal).unwrap();
     }
 
-    /// Waits for the end of the command.
+    /// Waits for the end of `quorlock`.
     pub(crate) fn finish(mut self) -> Outcome {
         let status = wait_until("the end of quorlock", || self.process.try_wait().unwrap());
         let took = self.started.elapsed();
@@ -220,7 +220,7 @@ impl Marks {
         self.0.path().join(name)
     }
 
-    /// Makes `quorlock` run its command in this directory.
+    /// The directory in which `quorlock` should run its command.
     pub(crate) fn directory(&self) -> &Path {
         self.0.path()
     }

@@ -148,6 +148,7 @@ fn the_command_reads_from_the_terminal() {
         assert_eq!(shell.marks().wait_for("word"), "got hello\n");
         // `quorlock` releases the lock
         wait_for_death(shell.marks().pid("quorlock"));
+        assert_eq!(pttl(&fleet[0], "key"), -2);
     }
 }
 

@@ -147,7 +147,7 @@ fn a_holder_reconnects_with_a_renewed_certificate() {
     let mut admin = Connection::to(&server);
     for (file, trusted) in [("client.pem", &old), ("client.key", &new)] {
         fs::write(old.path(file), new.read(file)).unwrap();
-        // after a new path, the server resumes no earlier TLS session
+        // the path must be new each time, or the server would resume an earlier TLS session
         let authority = marks.path(file).display().to_string();
         fs::write(&authority, trusted.read("ca.pem")).unwrap();
         admin.order(&["CONFIG", "SET", "tls-ca-cert-file", &authority]);
@@ -308,7 +308,7 @@ fn files_may_begin_with_a_byte_order_mark() {
     assert_eq!(listed.code(), 0, "{}", listed.stderr);
 }
 
-/// Rustls calls both an "unexpected error".
+/// Rustls reports each of these two problems only as an "unexpected error".
 #[test]
 fn missing_authorities_and_unsupported_keys_get_advice() {
     let _turn = turn::take();
