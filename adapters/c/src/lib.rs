@@ -637,7 +637,9 @@ mod tests {
         assert!(whole.len() == len && whole.contains("Zeitüberschreitung"));
         for size in 1..=len {
             let (same, cut) = problem(0, size);
-            assert!(same == len && whole.starts_with(&cut.unwrap()));
+            let cut = cut.unwrap();
+            assert!(same == len && whole.starts_with(&cut));
+            assert_eq!(cut.len(), whole.floor_char_boundary(size - 1));
         }
         assert_eq!(problem(0, 0), (len, None));
         assert_eq!(problem(1, 100), (0, Some(String::new())));

@@ -28,7 +28,7 @@ const BLOCKED: Duration = Duration::from_millis(100);
 /// Longer than a node may be silent, and shorter than a round.
 const STOPPED: Duration = Duration::from_millis(1_200);
 
-/// The client's task needs two turns for the results of this many callers; see `EVENTS` in `task.rs`.
+/// The client's task needs two passes for the results of this many callers; see `EVENTS` in `task.rs`.
 const MANY: usize = 600;
 
 /// A runtime with one node in memory. It wakes no task: the tests poll them.
@@ -290,7 +290,7 @@ fn slow_turns_do_not_hide_a_dead_connection() {
     assert!(guard.is_held(), "{:?}", client.nodes());
 }
 
-/// The timer ends more waits than one turn takes. Their callers then block the thread, and a reply arrives meanwhile.
+/// The timer ends more waits than one pass handles. Their callers then block the thread, and a reply arrives meanwhile.
 #[test]
 fn a_timer_that_was_handled_does_not_time_out_unread_replies() {
     let (world, client, _guard) = World::start(Duration::from_secs(10));
@@ -330,7 +330,7 @@ fn with_late_renewal() -> (World, Client, Guard) {
     let mut callers = tries(&client, MANY);
     assert!(callers.iter_mut().all(|it| poll(it).is_pending()));
     world.step(ROUND_TRIP);
-    // the task has too many results, and leaves the last ones for its next turn
+    // the task has too many results, and leaves the last ones for its next pass
     world.step(16 * BLOCKED);
     assert_eq!(guard.extension().count, 0);
     (world, client, guard)

@@ -180,7 +180,7 @@ fn start_on(runtime: ByHand) -> (ByHand, Client, Polled<()>, Guard) {
     (runtime, client, task, first.poll().unwrap())
 }
 
-/// Ten callers whose locks are granted in the same turn.
+/// Ten callers whose locks are granted in the same pass of the client's task.
 fn ten_grants(client: &Client, task: &mut Polled<()>) -> Vec<Polled<Guard>> {
     // this request is written at once, and the others are gathered
     let _alone = acquire(client, 99, LONG);
@@ -201,7 +201,8 @@ fn a_request_that_comes_after_the_task_has_looked_wakes_it() {
     let request = move || core::mem::forget(acquire(&client, 1, SHORT));
     runtime.with(|it| it.interruption = Some(Box::new(request)));
     task.poll();
-    assert!(runtime.with(|it| it.interruption.is_none()), "it has slept");
+    let has_slept = runtime.with(|it| it.interruption.is_none());
+    assert!(has_slept, "the task has not polled its timer");
     assert!(task.is_woken());
 }
 

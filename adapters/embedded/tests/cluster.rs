@@ -17,7 +17,7 @@ const BAR: &str = "bar";
 
 const NOW: ServerTime = ServerTime::from_micros(1_700_000_000_000_000);
 
-/// The views of two nodes. The first one has the slots below 8,192, and the second one has the others.
+/// The addresses of two nodes. The first one has the slots below 8,192, and the second one has the others.
 fn endpoints() -> [Endpoint; 2] {
     [7_000, 7_001].map(|port| Endpoint::new("10.0.0.1", port))
 }
@@ -83,7 +83,7 @@ fn a_node_serves_its_own_slots_and_names_who_has_the_others() {
         assert_eq!(first.ask(command), moved, "{command}");
     }
     assert_eq!(second.ask("GET foo"), "$-1\r\n");
-    assert_eq!(first.ask("PUBLISH foo hi"), ":0\r\n", "goes everywhere");
+    assert_eq!(first.ask("PUBLISH foo hi"), ":0\r\n", "PUBLISH has no slot");
     assert_eq!(
         first.ask("EVALSHA aaaa 0"),
         "-NOSCRIPT No matching script. Please use EVAL.\r\n"
@@ -107,10 +107,10 @@ fn a_key_that_is_not_here_any_more_is_asked_for_where_its_slot_goes() {
     assert_eq!(to.ask("GET foo"), moved, "without ASKING");
     assert_eq!(to.ask("ASKING"), "+OK\r\n");
     assert_eq!(to.ask("SET foo 1 NX PX 1000"), "+OK\r\n");
-    assert_eq!(to.ask("GET foo"), moved, "it is for one command");
+    assert_eq!(to.ask("GET foo"), moved, "ASKING counts for one command");
     to.ask("ASKING");
     to.ask("PING");
-    assert_eq!(to.ask("GET foo"), moved, "whichever that is");
+    assert_eq!(to.ask("GET foo"), moved, "PING has used up the ASKING");
     from.ask("ASKING");
     assert_eq!(from.ask("SET foo 2"), "-ASK 12182 10.0.0.1:7000\r\n");
 }
@@ -186,7 +186,7 @@ fn who_listens_is_told_when_the_slot_goes() {
     let slot = HashSlot::of(FOO.as_bytes());
     let [first, _] = endpoints();
     from.learn(|view| view.send(slot, first.clone()));
-    assert_eq!(from.node.poll_push(), None, "not before it has gone");
+    assert_eq!(from.node.poll_push(), None, "the slot has not moved yet");
     from.learn(|view| view.assign(slot.number()..=slot.number(), &first));
     let (connection, told) = from.node.poll_push().unwrap();
     assert_eq!(connection, from.connection);
@@ -196,7 +196,7 @@ fn who_listens_is_told_when_the_slot_goes() {
     assert_eq!(from.ask("SSUBSCRIBE foo"), "-MOVED 12182 10.0.0.1:7000\r\n");
     assert!(
         from.ask("PUBLISH foo hi").starts_with(":1\r\n"),
-        "that one stays"
+        "the plain subscription stays"
     );
 }
 
@@ -229,7 +229,7 @@ fn another_node_takes_the_place_of_one() {
     assert_eq!(
         first.ask("GET foo"),
         "-MOVED 12182 ::1:7005\r\n",
-        "it has that in a file"
+        "a node keeps its view of the cluster in a restart"
     );
 }
 
@@ -240,7 +240,11 @@ fn keys_of_a_slot_that_is_lost_are_deleted() {
     to.ask("SET foo 1");
     to.ask("SET bar 1");
     to.learn(|_| {});
-    assert_eq!(to.ask("DBSIZE"), ":2\r\n", "it is on its way here");
+    assert_eq!(
+        to.ask("DBSIZE"),
+        ":2\r\n",
+        "a node keeps the keys of a slot that it imports"
+    );
     from.learn(|view| {
         let [first, second] = endpoints();
         view.assign(0..=u16::MAX, &first);
@@ -255,7 +259,7 @@ fn keys_of_a_slot_that_is_lost_are_deleted() {
     assert_eq!(to.ask("GET bar"), "$-1\r\n");
 }
 
-/// a script on an existing key must not use a key of another node
+/// A node redirects a script whose key belongs to another node.
 #[test]
 fn a_script_stays_on_its_node() {
     let [_, mut second] = Peer::pair();

@@ -94,7 +94,7 @@ fn who_waits_is_answered_when_a_replica_has_heard_and_then_goes_on() {
     assert_eq!(
         peer.send(&mut node, after(99), &[WAIT]),
         idle(":1\r\n"),
-        "it has heard"
+        "the replica has the write already"
     );
 }
 
@@ -148,13 +148,16 @@ fn a_connection_waits_only_for_its_own_writes() {
     assert_eq!(one.send(&mut node, NOW, &[WAIT]), idle(":1\r\n"));
     assert_eq!(other.send(&mut node, NOW, &[WAIT]), waiting(""));
     node.handle_replica_ack(0, heard);
-    assert_eq!(node.poll_ready(NOW), None, "that is old");
+    assert_eq!(
+        node.poll_ready(NOW),
+        None,
+        "the replica has confirmed only an older write"
+    );
     let written = node.written();
     node.handle_replica_ack(1, written);
     assert_eq!(node.poll_ready(NOW), None, "there is no such replica");
 }
 
-/// a script with several changes counts once
 #[test]
 fn only_changes_move_the_offset() {
     let mut node = node(1);
@@ -228,7 +231,7 @@ fn who_waits_can_be_killed_and_can_leave() {
     assert_eq!(
         one.hear(&mut node, after(100)),
         idle(""),
-        "nothing behind it is done"
+        "the commands after WAIT must not run"
     );
     assert_eq!(other.send(&mut node, NOW, &[GET]), idle("$1\r\nv\r\n"));
 
@@ -261,7 +264,9 @@ fn replicas_that_lag_already_keep_their_progress() {
     let mut node = node(1);
     let mut peer = Peer::of(&mut node);
     peer.send(&mut node, NOW, &[SET]);
+    let written = node.written();
+    node.handle_replica_ack(0, written);
     node.let_replicas_lag();
-    node.handle_replica_ack(0, node.written());
+    assert_eq!(node.written(), written);
     assert_eq!(peer.send(&mut node, NOW, &[WAIT]), idle(":1\r\n"));
 }

@@ -54,7 +54,7 @@ fn refused_once(wait: Wait) -> AllOrNothing {
 fn all_are_tried_at_once_and_all_are_needed() {
     let mut locks = locks(3, Wait::Forever);
     let tries = [0, 1, 2].map(|part| ask(part, Wait::Try));
-    assert_eq!(locks.poll_timeout(), Some(at(0)), "orders are queued");
+    assert_eq!(locks.poll_timeout(), Some(at(0)), "steps are queued");
     assert_eq!(orders(&mut locks), tries);
     for part in [2, 0] {
         locks.handle_granted(at(1), part);
@@ -73,7 +73,7 @@ fn all_is_given_back_before_the_one_that_refused_is_waited_for() {
         orders(&mut locks),
         [give_back(0), give_back(2), ask(1, wait)]
     );
-    // by itself: it knows the deadline
+    // no timer is needed: the request ends at the deadline
     assert_eq!(locks.poll_timeout(), None);
     locks.handle_granted(at(100), 1);
     // it tries the earlier part, and waits a short time for the later one
@@ -196,7 +196,7 @@ fn from_the_second_refusal_on_it_pauses_for_longer_and_longer() {
             granted = refused;
         }
     }
-    // 4 ms is what an answer took; it doubles four times
+    // the longest pause starts at the time of an answer, 4 ms, and doubles four times
     let bounds = [0, 4, 8, 16, 32, 64, 64, 64].map(Duration::from_millis);
     for (longest, bound) in longest.into_iter().zip(bounds) {
         assert!(
@@ -311,7 +311,7 @@ fn one_that_is_lost_meanwhile_is_waited_for() {
     locks.handle_granted(at(1), 0);
     locks.handle_refused(at(2), 0, Refused::Lost);
     assert_eq!(orders(&mut locks), [give_back(1), ask(0, Wait::Forever)]);
-    // granted, and lost before anybody looked
+    // the part was granted, but lost before the caller saw the grant
     locks.handle_refused(at(3), 0, Refused::Lost);
     assert_eq!(orders(&mut locks), []);
     let until = locks.poll_timeout();

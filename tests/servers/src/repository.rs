@@ -83,7 +83,7 @@ const PLACES: [&str; 4] = ["adapters", "core", "resp", "tests"];
 /// Macros that write tests for the functions in their lists.
 const MAKERS: [&str; 2] = ["on_both_adapters!(", "on_each_make!("];
 
-/// The names of all test functions of the workspace.
+/// The names of the functions with `#[test]`, and of those in the lists of `MAKERS`. Async tests and conformance cases are missing.
 #[must_use]
 pub fn names_of_tests() -> BTreeSet<String> {
     let mut found = BTreeSet::new();

@@ -321,7 +321,7 @@ fn log_of(directory: &Path) -> String {
         .unwrap_or_else(|error| format!("(no log: {error})"))
 }
 
-/// A server updates the time for its uptime ten times a second.
+/// How long `start_aged` waits for the new uptime. A server updates its uptime ten times a second.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// The default number of databases.

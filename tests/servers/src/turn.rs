@@ -10,7 +10,7 @@ static TURN: Mutex<()> = Mutex::new(());
 /// The restart check of the test that has its turn.
 static RESTART_CHECK: Mutex<RestartCheck> = Mutex::new(RestartCheck::Off);
 
-/// Waits until no other test of this process measures time. No other test can start while the guard exists.
+/// Waits until no other test of this process measures time. No other test gets a turn while the guard exists.
 ///
 /// `cargo test` runs the tests of one file in threads of one process, so that this lock works. nextest runs each test in its own
 /// process, and `.config/nextest.toml` says which tests run alone.

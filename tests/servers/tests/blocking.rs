@@ -31,7 +31,7 @@ fn client(fleet: &Fleet) -> BlockingClient {
     builder.build().unwrap().into()
 }
 
-/// Closes a client, which has left no key.
+/// Closes a client, and checks that it has left no key.
 fn close(client: &BlockingClient, fleet: &Fleet) {
     client.close(Duration::from_secs(5));
     for server in fleet.iter() {

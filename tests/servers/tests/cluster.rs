@@ -438,7 +438,7 @@ fn lag_and_fail_over(plain: &Options, replication: Option<Replication>) -> Histo
         history.acquired(KEY, holder, Instant::now(), guard.valid_until());
     };
     smol::block_on(async {
-        // open connections stay open
+        // the client must connect before `silence`, which refuses new connections
         hold(&client).await.release().await;
         cluster.silence(primary);
         let lock = client.lock(KEY).ttl(LEASE).auto_extend(false);

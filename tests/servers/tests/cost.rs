@@ -81,14 +81,13 @@ fn a_table_of_what_a_lock_costs_its_server() {
                 cost.bytes_out,
                 each.join(", ")
             );
-            assert!(
-                cost.commands < 2.1,
-                "one to acquire and one to release, by {}",
-                cost.by
-            );
+            // one command to acquire and one to release; without a script, the token needs a `ZADD`
+            let has_zadd = guard == RestartCheck::Off && fencing == Fencing::On;
+            let most = if has_zadd { 3.1 } else { 2.1 };
+            assert!(cost.commands < most, "too many commands: {}", cost.by);
             assert!(
                 cost.bytes_in > before || guard == RestartCheck::Off,
-                "more is asked"
+                "the strict restart check must add bytes to the requests"
             );
             before = cost.bytes_in;
         }
@@ -165,11 +164,12 @@ fn difference(before: &[CommandStatistics], after: &[CommandStatistics]) -> Vec<
         ..it.clone()
     };
     // commands inside of scripts are counted separately, but their time is a part of the script's
-    let own = |it: &&CommandStatistics| matches!(it.name.as_str(), "evalsha" | "set");
+    let own = |it: &&CommandStatistics| matches!(it.name.as_str(), "evalsha" | "set" | "zadd");
     let mut difference: Vec<_> = after.iter().filter(own).map(less).collect();
+    // each release is a script; if each acquire is one too, `SET` and `ZADD` ran inside of it
     if difference
         .iter()
-        .any(|it| it.name == "evalsha" && it.calls >= u64::from(LOCKS))
+        .any(|it| it.name == "evalsha" && it.calls >= 2 * u64::from(LOCKS))
     {
         difference.retain(|it| it.name == "evalsha");
     }

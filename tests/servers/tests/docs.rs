@@ -15,10 +15,11 @@ use std::thread;
 
 use futures_lite::future::block_on;
 use quorlock_driver::Verdict;
+use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::repository::names_of_tests;
-use quorlock_tests::servers::{Options, Server};
+use quorlock_tests::servers::{Options, Server, calls};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -117,11 +118,11 @@ fn files_in(directory: &str) -> Vec<String> {
 
 /// All pages of the repository.
 fn pages() -> Vec<String> {
-    let mut pages = files_in("core/docs");
-    let others = ["CHANGELOG", "CONTRIBUTING", "README", "fuzz/README"];
-    pages.extend(others.map(|name| format!("{name}.md")));
-    pages.extend(["tests/README.md", "tests/simulation/README.md"].map(str::to_owned));
-    pages
+    let root = root();
+    let mut pages = all_files(&root);
+    pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    let name = |path: &PathBuf| path.strip_prefix(&root).unwrap().display().to_string();
+    pages.iter().map(name).collect()
 }
 
 #[test]
@@ -302,8 +303,10 @@ fn the_permissions_on_the_page_are_enough() {
         assert_ne!(answer.value().as_str(), Some("OK"), "{command}");
     }
     let url = format!("redis://locks:s3cret@{}", server.address());
-    let builder = deployed(quorlock_tokio::builder()).nodes([url]).unwrap();
-    let client = builder.build().unwrap();
+    let [client, other] = [(); 2].map(|()| {
+        let builder = deployed(quorlock_tokio::builder()).nodes([&url]).unwrap();
+        builder.build().unwrap()
+    });
     let soon = Duration::from_secs(5);
     block_on(async {
         let nodes = client.ready(soon).await.unwrap();
@@ -311,12 +314,15 @@ fn the_permissions_on_the_page_are_enough() {
         let lock = client
             .lock("nightly-report")
             .ttl(Duration::from_millis(600));
-        let guard = lock.clone().acquire_within(soon).await.unwrap();
-        let next = lock.acquire_within(soon);
+        let guard = lock.acquire_within(soon).await.unwrap();
+        let next = other.lock("nightly-report").acquire_within(4 * soon);
+        let next = thread::spawn(move || block_on(next));
+        wait_until("the waiter subscribes", || calls(&server, "subscribe") > 0);
         thread::sleep(Duration::from_secs(1));
         assert!(guard.is_held() && guard.token().is_some());
         assert_eq!(guard.release().await.verdict, Verdict::Verified);
-        next.await.unwrap().finish(soon).await;
+        assert!(calls(&server, "publish") > 0, "the waiter is not told");
+        next.join().unwrap().unwrap().finish(soon).await;
     });
 }
 
@@ -339,7 +345,7 @@ fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The directories of all packages of the product, from the workspace.
+/// The directories of all packages of the workspace, including those in `tests`.
 fn product_packages() -> Vec<PathBuf> {
     let manifest = read(&root().join("Cargo.toml"));
     let (_, members) = manifest
@@ -352,10 +358,7 @@ fn product_packages() -> Vec<PathBuf> {
         .filter(|member| !member.is_empty() && *member != "tests")
         .map(|member| root().join(member))
         .collect();
-    assert!(
-        packages.len() >= 7,
-        "core, resp and five adapters, and not {packages:?}"
-    );
+    assert!(packages.len() >= 7, "too few packages: {packages:?}");
     packages
 }
 

@@ -77,7 +77,7 @@ const KEY: &str = "key";
 /// The deadline of an acquisition if the node may recover.
 const WAIT: Duration = Duration::from_millis(200);
 
-/// The time in which a client uses a recovered node again. The longest pause between two connections is 2 s.
+/// The time in which a client uses a recovered node again. The longest pause between two connections is 500 ms.
 const RECOVERY: Duration = Duration::from_secs(10);
 
 /// A node that returns an error.
@@ -91,12 +91,12 @@ struct Trouble<'a> {
     kind: ErrorKind,
     /// The start of the error's text.
     words: &'a str,
-    /// Whether the client uses tokens. With them it sends scripts, without them it may use the server's own commands.
+    /// The settings of fencing to test with.
     ways: Vec<Fencing>,
 }
 
 impl<'a> Trouble<'a> {
-    /// `node` returns an error that begins with `words` and means `problem`. The other nodes are `plain`.
+    /// `node` returns an error that begins with `words` and is of this `kind`. The other nodes are `plain`.
     fn new(plain: &'a Options, node: &'a Server, kind: ErrorKind, words: &'a str) -> Self {
         Self {
             plain,
@@ -391,7 +391,7 @@ fn load_fast(server: &Server) {
     let info = connection.call(&["INFO", "persistence"]);
     assert!(
         has_text(info.value(), "loading:1"),
-        "it has loaded its data before"
+        "the server has finished loading too early"
     );
     connection.order(&["CONFIG", "SET", "key-load-delay", "0"]);
 }
@@ -405,7 +405,7 @@ fn a_server_that_runs_a_long_script(plain: &Options) {
     let trouble = Trouble::new(plain, &server, Transient, words);
     trouble.check(|| connection.order(&["SCRIPT", "KILL"]));
 
-    // the killed script may have been that of the client, which tries again
+    // `SCRIPT KILL` could also hit a script of the client, so this error must be transient
     let ended = runner.receive().unwrap();
     let Value::Error(line) = ended.value() else {
         panic!("the script ended with {:?}", ended.value())
@@ -559,7 +559,7 @@ fn a_forgotten_script_is_sent_again(plain: &Options) {
     });
     assert!(!has_lock(&server));
     let stats = connection.call(&["INFO", "errorstats"]);
-    // of the second acquire and of the release
+    // one error for the second acquire, and one for the release
     assert!(has_text(stats.value(), "errorstat_NOSCRIPT:count=2"));
     let command = ["EVALSHA", "0", "1", KEY];
     assert_answer(&mut connection, &command, NoScript, "NOSCRIPT");
@@ -583,7 +583,7 @@ fn a_replica(plain: &Options) {
     let words = "READONLY";
     let mut connection = Connection::to(&replica);
     assert_answer(&mut connection, &["SET", KEY, "v"], Transient, words);
-    // known before it refuses a lock
+    // the handshake finds the replica, before any request for a lock
     let ready = client([replica.url()], Fencing::On);
     let not_ready = smol::block_on(ready.ready(WAIT)).expect_err("it is a replica");
     assert!(not_ready.to_string().contains(words), "{not_ready}");
@@ -601,12 +601,12 @@ fn a_replica_without_its_primary(plain: &Options) {
         has_text(info, "master_link_status:down")
     });
     assert_answer(&mut connection, &["GET", KEY], Transient, "MASTERDOWN");
-    // what the client learns when it connects
+    // the handshake gets `READONLY`, and not `MASTERDOWN`
     let trouble = Trouble::new(plain, &replica, Transient, "READONLY");
     trouble.check(|| replica.promote());
 }
 
-/// Until it has copied its new primary, it answers each script with `MASTERDOWN`. The address may lead to that primary by now.
+/// A stale replica answers each script with `MASTERDOWN`. The client connects again, because the address may lead to the new primary.
 fn a_primary_that_becomes_a_stale_replica(plain: &Options) {
     let server = Server::start(&plain.clone().with_line("replica-serve-stale-data no"));
     let frozen = Server::start(plain);

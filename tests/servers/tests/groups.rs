@@ -86,7 +86,7 @@ fn frozen() -> (Fleet, Client) {
     (fleet, client)
 }
 
-/// A caller passes on what is left of its own deadline, which may be next to nothing.
+/// A caller may pass the rest of its own timeout, which can be almost zero.
 #[test]
 fn a_part_on_frozen_nodes_is_refused_at_once_if_the_time_is_nearly_over() {
     let (_fleet, client) = frozen();

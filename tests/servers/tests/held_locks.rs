@@ -25,7 +25,7 @@ use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::proxy::Proxy;
-use quorlock_tests::servers::{Fleet, Options, Server, statistics};
+use quorlock_tests::servers::{Fleet, Options, Server, calls, statistics};
 use quorlock_tests::turn;
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
@@ -268,6 +268,8 @@ fn a_connection_that_stands_logs_in_again() {
     assert!((4..=6).contains(&logins), "{logins} logins");
     let connections = server.info("stats", "total_connections_received");
     assert!(connections.parse::<u32>().unwrap() < 5, "{connections}");
+    // the test itself has logged in twice
+    assert!(calls(&server, "auth") >= 4, "the client sends no `AUTH`");
     assert!(client.nodes().iter().all(|node| node.problem.is_none()));
     let shown = format!("{client:?}");
     assert!(!shown.contains("secret"), "{shown}");

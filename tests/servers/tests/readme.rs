@@ -50,8 +50,11 @@ fn at_home(code: &str, servers: &[Server], directory: &Path) -> String {
         .replace("cargo install", "cargo install --debug")
         .replace("./render.sh", &report)
         .replace("counter.txt", &counter)
-        // the command watches until it is interrupted
-        .replace("quorlock watch", "! timeout -s INT 1 quorlock watch")
+        // the command watches until it is interrupted, and then `timeout` ends with 124
+        .replace(
+            "quorlock watch",
+            r#"sh -c 'timeout -s INT 1 "$@"; test $? = 124' sh quorlock watch"#,
+        )
 }
 
 /// Runs the first program of a new user, whose servers have just been started.

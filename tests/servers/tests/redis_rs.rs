@@ -43,6 +43,10 @@ conformance!(shared, Shared, {
     a_slot_moves_without_errors
     a_suspend_counts_as_waiting_time
     a_suspended_host_does_not_run_a_job_again
+    a_ticket_that_is_delivered_twice_is_adopted_once
+    a_ticket_that_is_lost_ends_with_the_lease
+    a_loss_during_the_last_step_is_reported
+    run_returns_after_the_release
     cancelled_acquire_leaves_no_key
     cancelled_over_several_shards
     close_reports_a_slow_node

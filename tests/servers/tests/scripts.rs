@@ -372,7 +372,7 @@ fn a_waiter_renews_its_place_without_writing_the_whole_queue(plain: &Options) {
             },
         ));
         assert_eq!(length.value().as_int(), Some(78), "the length of one place");
-        // one for the other owner, and one for the new place
+        // one `SET` wrote the other owner's key, and one created the queue
         assert_eq!(calls(&server, "set") == 2, is_cheap);
     });
 }

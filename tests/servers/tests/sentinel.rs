@@ -327,7 +327,7 @@ fn a_client_does_not_return_to_a_primary_that_a_late_majority_has_outvoted() {
         while !locks_on(&client, &new) {
             assert!(
                 began.elapsed() < PATIENCE / 2,
-                "{permissions:?}: never there"
+                "{permissions:?}: the client never uses the new primary"
             );
         }
 
@@ -625,7 +625,7 @@ fn the_error_names_a_primary_whose_host_is_silent() {
     assert!(error.to_string().contains(&words), "{error}");
 }
 
-/// The system accepts the connection for the frozen server, so it is the core that ends the attempt.
+/// The kernel accepts the connection for the frozen server, so the core must end the attempt.
 #[test]
 fn the_error_names_a_primary_that_is_frozen() {
     let _turn = turn::take();

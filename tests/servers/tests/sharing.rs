@@ -66,7 +66,7 @@ fn wait_for_all_nodes(fleet: &Fleet, guard: &Guard) {
     }
 }
 
-/// Counts those who are inside, and the most at one time.
+/// Counts the present holders, and their highest number.
 #[derive(Default)]
 struct Room {
     inside: AtomicUsize,
@@ -89,7 +89,7 @@ impl Room {
     }
 }
 
-/// The test `ticks` of the command line starts a job on five hosts.
+/// This test has one client. The test `ticks` of the command line has five hosts.
 #[test]
 fn a_job_that_failed_is_tried_by_the_next_host() {
     let fleet = Fleet::start(3);
@@ -244,7 +244,7 @@ fn a_single_try_with_a_ticket_does_not_wait_long_for_a_frozen_node() {
     );
 }
 
-/// One node never got the key, and another one is frozen. The worker must not take its message for a duplicate.
+/// One node never got the key, and another one is frozen. The worker must not report the ticket as used.
 #[test]
 fn a_ticket_is_not_reported_as_used_if_a_silent_node_may_have_it() {
     let fleet = Fleet::start(3);
@@ -324,7 +324,7 @@ fn a_holder_that_came_after_the_inspection_is_not_unlocked() {
     });
 }
 
-/// Only the last node has answered after a client has got the lock.
+/// A client gets the lock during the inspection, and only the answer of the last node shows that.
 #[test]
 fn a_holder_that_came_during_the_inspection_is_not_unlocked() {
     let fleet = Fleet::start(5);
@@ -540,7 +540,7 @@ fn never_more_than_four_of_fifty_hold_a_permit() {
                     assert!(Instant::now() < deadline, "a permit stays unused");
                     thread::sleep(Duration::from_millis(1));
                 }
-                // the room is full: time for a fifth to come in
+                // all permits are held; this pause would let a fifth holder in, if the semaphore allowed it
                 thread::sleep(Duration::from_millis(10));
             });
         }
@@ -590,7 +590,7 @@ fn a_free_permit_is_found_at_once() {
     let refused = block_on(gpus.acquire_within(Duration::ZERO)).unwrap_err();
     assert_matches!(refused, AcquireError::Contended { .. }, "{refused}");
     thread::scope(|scope| {
-        // the caller waits for its first permit by then, and this one is another
+        // by then the caller waits for one permit, which is probably not this one
         scope.spawn(|| {
             thread::sleep(Duration::from_millis(300));
             drop(held.pop());
@@ -678,7 +678,7 @@ fn a_waiter_far_from_its_nodes_tries_one_permit_at_a_time() {
     assert!(taken <= 3, "{taken}");
 }
 
-/// A caller passes on what is left of its own deadline, which may be next to nothing.
+/// A caller may pass the rest of its own timeout, which can be almost zero.
 #[test]
 fn a_permit_of_frozen_nodes_is_refused_at_once_if_the_time_is_nearly_over() {
     let fleet = Fleet::start(1);

@@ -81,13 +81,13 @@ fn processes_that_are_killed_leave_no_key_and_never_hold_a_lock_twice() {
         kills += 1;
     }
     drop(processes);
-    // what they have sent is executed soon, and then lasts for a lease
+    // the servers soon execute the last commands, and those keys expire after one lease
     thread::sleep(LEASE + Duration::from_millis(200));
     for server in fleet.iter() {
         assert_eq!(keys(server), [""; 0]);
     }
 
-    // each line is a moment at which a process held a lock, and says whether it gave it away then
+    // each line has a time at which a process held a lock, and says whether its work ended then
     let text = fs::read_to_string(queue.path().join("held")).unwrap();
     let mut holds = HashMap::new();
     for line in text.lines() {
@@ -106,7 +106,8 @@ fn processes_that_are_killed_leave_no_key_and_never_hold_a_lock_twice() {
         let id = history.acquired(key, role, instant(*from), instant(*until));
         history.fenced(id, FencingToken::new(token.parse().unwrap()));
     }
-    let adopted = holds.keys().filter(|(role, ..)| *role == "worker").count();
+    let is_worker = |role: &str| role.starts_with("worker");
+    let adopted = holds.keys().filter(|(role, ..)| is_worker(role)).count();
     let cut = holds.values().filter(|(.., is_ended)| !is_ended).count();
     println!(
         "{} locks, {adopted} of them adopted; {kills} kills, {cut} of them while a lock was held",
@@ -151,7 +152,7 @@ struct Work<'a> {
 }
 
 impl Work<'_> {
-    /// A request comes: takes a lock, and leaves the work to a worker.
+    /// Handles a web request: takes a lock, and leaves the work to a worker.
     fn begin(&mut self, client: &Client, messages: &Path) {
         let key = self.random.choice(KEYS).unwrap();
         let lock = client.lock(key).ttl(LEASE);
@@ -194,11 +195,12 @@ impl Work<'_> {
         while !is_ended {
             is_ended = Instant::now() >= end;
             let at = clock().as_nanos();
-            // held after that time, and so then as well
+            // if the lock is held now, it was also held at the time `at`
             if !guard.is_held() {
                 return;
             }
-            let line = format!("{} {key} {token} {at} {is_ended}\n", self.role);
+            let (role, pid) = (self.role, std::process::id());
+            let line = format!("{role}-{pid} {key} {token} {at} {is_ended}\n");
             self.held.write_all(line.as_bytes()).unwrap();
             thread::sleep(Duration::from_millis(1));
         }

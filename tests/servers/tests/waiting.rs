@@ -24,14 +24,14 @@ use quorlock_driver::{Client, Fairness};
 use quorlock_resp::Value;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
-use quorlock_tests::servers::{Fleet, Server, statistics};
+use quorlock_tests::servers::{Fleet, Server, calls, statistics};
 use quorlock_tests::stats::{median, quantile};
 use quorlock_tests::turn;
 
 const KEY: &str = "job";
 /// The number of measured handovers.
 const TIMES: usize = 100;
-/// A request that is later by this time counts as later, despite errors in the estimates of the servers' time.
+/// Two requests must be this far apart to have a clear order, because clients only estimate the servers' time.
 const CLEARLY: Duration = Duration::from_millis(5);
 /// A pause before each measurement, so that the machine is equally idle.
 const REST: Duration = Duration::from_millis(1);
@@ -98,8 +98,14 @@ fn the_next_holder_in_another_process_has_it_soon() {
         thread::sleep(SETTLED);
         let released = micros_now();
         smol::block_on(guard.release());
-        let acquired = other.line().parse::<u64>().unwrap();
-        latencies.push(Duration::from_micros(acquired.saturating_sub(released)));
+        // the other process may have had the lock several times before this release
+        let latency = loop {
+            let acquired = other.line().parse::<u64>().unwrap();
+            if let Some(latency) = acquired.checked_sub(released) {
+                break latency;
+            }
+        };
+        latencies.push(Duration::from_micros(latency));
     }
     let (round, latency) = (one_round(&ours), median(&latencies));
     println!(
@@ -115,7 +121,7 @@ fn the_next_holder_in_the_same_client_has_it_in_one_round() {
     let servers = Fleet::start(5);
     let client = client(&servers.urls(), Fairness::Off);
     let round = one_round(&client);
-    let before: Vec<u64> = servers.iter().map(commands).collect();
+    let before: Vec<u64> = servers.iter().map(|it| calls(it, "del")).collect();
     let latencies: Vec<Duration> = (0..TIMES)
         .map(|_| {
             smol::block_on(async {
@@ -140,9 +146,9 @@ fn the_next_holder_in_the_same_client_has_it_in_one_round() {
         ratio(latency, round)
     );
     for (server, before) in servers.iter().zip(before) {
-        let each = (commands(server) - before) as f64 / TIMES as f64;
-        // an acquire, a handover and a release; with a release and an acquire instead of the handover there would be four
-        assert!(each < 3.2, "{each:.2} commands each time");
+        let each = (calls(server, "del") - before) as f64 / TIMES as f64;
+        // a handover replaces the key; with a release and an acquire instead, the key would be deleted twice
+        assert!(each < 1.5, "{each:.2} deletions each time");
     }
 }
 
@@ -174,7 +180,7 @@ fn lease_end(server: &Server) -> Instant {
     Instant::now() + Duration::from_millis(u64::try_from(left).expect("it is held"))
 }
 
-/// The number of commands for locks that clients have sent.
+/// The number of scripts and subscription commands that the server has run. `SET`, `ZADD` and `TIME` are not counted.
 fn commands(server: &Server) -> u64 {
     let ours = ["eval", "evalsha", "subscribe", "unsubscribe"];
     let all = statistics(server).into_iter();
@@ -350,7 +356,7 @@ fn until_queued(server: &Server, count: i64) {
         if matches!(reply.value(), Value::Integer(length) if length == count * BYTES) {
             return;
         }
-        assert!(Instant::now() < limit, "{count} do not queue");
+        assert!(Instant::now() < limit, "{count} waiters are expected");
         thread::sleep(Duration::from_millis(1));
     }
 }

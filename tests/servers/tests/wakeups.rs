@@ -190,7 +190,7 @@ impl World {
             let what = self
                 .events
                 .remove(&number)
-                .expect("each grant is reported once");
+                .expect("each number in the queue has its event");
             self.happen(what);
             let gap = self.now - self.free_since;
             if self.holder.is_none() {

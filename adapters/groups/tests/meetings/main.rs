@@ -102,11 +102,11 @@ fn two_callers_do_not_refuse_each_other_without_end() {
         while world.done() < 2 {
             world.tick(1);
             ticks += 1;
-            assert!(ticks < 1_000, "seed {seed}: still in step");
+            assert!(ticks < 1_000, "seed {seed}: they still refuse each other");
         }
         longest = longest.max(ticks);
     }
-    assert!(longest > 20, "they were never in step");
+    assert!(longest > 20, "the callers never refused each other");
 }
 
 /// Others always wait for each of the two keys, so a single try is never granted.

@@ -58,7 +58,7 @@ pub(crate) enum Step {
     Finish { caller: usize },
     /// The first request of a part arrives.
     Request { caller: usize, part: usize },
-    /// A pause is over.
+    /// A caller's pause or its wait for a part is over.
     Timeout { caller: usize },
 }
 
@@ -230,7 +230,7 @@ impl World {
             match order {
                 PartStep::Acquired => {
                     for part in &*parts {
-                        assert_eq!(table[part.key].0, Some(caller), "acquired, and not its own");
+                        assert_eq!(table[part.key].0, Some(caller), "the caller lacks a key");
                     }
                     *has_all = true;
                 }

@@ -112,7 +112,7 @@ pub fn a_silent_address_is_skipped(adapter: &dyn Adapter) {
     let took = start.elapsed();
     assert!(
         took >= Duration::from_millis(250),
-        "{took:?}: it was not tried"
+        "{took:?}: the silent address was not tried"
     );
     assert_eq!(block_on(guard.release()).verdict, Verdict::Verified);
 }
@@ -170,11 +170,12 @@ pub fn wrong_password(adapter: &dyn Adapter) {
     let took = start.elapsed();
     assert_matches!(error, AcquireError::Rejected { .. }, "{error}");
     assert!(took < Duration::from_secs(2), "{took:?}");
+    // two refusals end the acquisition, so the third node may not have answered
+    let message = error.to_string();
+    let is_quoted = |server: &&Server| message.contains(&format!("{}: ", server.address()));
+    assert!(servers.iter().filter(is_quoted).count() >= 2, "{message}");
+    assert!(message.contains("WRONGPASS"), "{message}");
     let shown = format!("{error} {error:?} {client:?} {:?}", client.nodes());
-    for address in servers.addresses() {
-        assert!(shown.contains(&address.to_string()), "{shown}");
-    }
-    assert!(shown.contains("WRONGPASS"), "{shown}");
     assert!(!shown.contains("wr0ng"), "{shown}");
     block_on(client.close(Duration::from_secs(1)));
 }

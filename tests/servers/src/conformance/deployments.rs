@@ -119,6 +119,7 @@ pub fn keys_of_several_slots(adapter: &dyn Adapter) {
     let keys = ["{a} 1", "{b} 1", "{a} 2", "c", "d", "e"];
     let guard = block_on(lock_across(&client, keys).acquire()).unwrap();
     assert_eq!(guard.parts().len(), 5);
+    assert!(guard.tokens().all(|(_, token)| token.is_some()));
     let mut held: Vec<_> = guard.tokens().map(|(key, _)| key.clone()).collect();
     held.sort_unstable();
     assert_eq!(held, ["c", "d", "e", "{a} 1", "{a} 2", "{b} 1"]);

@@ -14,6 +14,7 @@ use super::bench::{
     Bench, all_keys, block_on, holds_within, poll_once, proxies, url, wait_ready, wait_until,
 };
 use crate::proxy::{Direction, Link};
+use crate::safety::assert_safe;
 use crate::servers::Fleet;
 
 /// An acquisition leaves no key on any node, whenever its future is dropped.
@@ -231,6 +232,7 @@ pub fn a_ticket_that_is_delivered_twice_is_adopted_once(adapter: &dyn Adapter) {
         let adopted = bench.run_all(workers.iter().map(adopt));
         let refused = adopted.iter().filter_map(|it| it.as_ref().err());
         let refused: Vec<&AcquireError> = refused.collect();
+        assert_safe(!refused.is_empty(), "two clients have adopted one ticket");
         assert_matches!(
             *refused,
             [AcquireError::Contended { .. }],

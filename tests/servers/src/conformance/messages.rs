@@ -23,14 +23,18 @@ pub fn ready_names_the_nodes_that_do_not_vote(adapter: &dyn Adapter) {
     let [one, other]: [String; 2] = servers.urls().try_into().unwrap();
     let quorum = bench.client(&[one.clone(), other, wrong()]);
     let nodes = block_on(quorum.ready(SOON)).unwrap();
-    assert!(nodes.iter().filter(|node| node.problem.is_none()).count() >= 2);
+    let votes: Vec<_> = nodes.iter().map(|node| node.problem.is_none()).collect();
+    assert_eq!(votes, [true, true, false]);
 
     let (wrong, other) = (wrong(), wrong());
     let minority = bench.client(&[one, wrong.clone(), other]);
     let start = Instant::now();
     let patience = Duration::from_millis(300);
     let error = block_on(minority.ready(patience)).unwrap_err().to_string();
-    assert!(start.elapsed() >= patience, "it may still come");
+    assert!(
+        start.elapsed() >= patience,
+        "`ready` has failed before its deadline"
+    );
     let name = wrong.trim_start_matches("redis://");
     assert!(
         error.contains(&format!("{name}: not connected: ")),

@@ -15,6 +15,7 @@ use super::Adapter;
 use super::bench::{
     Bench, HANG, all_keys, block_on, poll_once, shards, wait_for_releases, wait_ready, wait_until,
 };
+use crate::safety::assert_safe;
 use crate::servers::{Fleet, Server};
 use crate::stats::{median, quantile};
 
@@ -52,6 +53,7 @@ pub fn losing_one_part_loses_the_whole_lock(adapter: &dyn Adapter) {
     assert_eq!(extend.result, ExtendError::Lost(lost.result));
     let release = block_on(guard.release());
     assert_eq!(release.verdict, Verdict::ExpiredEarlier);
+    assert_eq!(all_keys(&fleets[0]), [""; 0]);
     let verdicts: Vec<_> = release.parts.iter().map(|it| it.result.verdict).collect();
     assert_eq!(verdicts, [Verdict::Verified, Verdict::ExpiredEarlier]);
     assert!(
@@ -379,8 +381,10 @@ fn visit(guard: &MultiGuard, visitors: &[AtomicBool; CROWD_KEYS]) {
     for (key, token) in guard.tokens() {
         assert!(token.is_some());
         let taken = at(key).swap(true, Ordering::SeqCst);
-        assert!(!taken, "two have {key:?}");
+        assert_safe(!taken, format_args!("two clients hold {key:?}"));
     }
+    // longer than a round trip, so that a second holder would meet this one
+    thread::sleep(Duration::from_millis(1));
     assert!(guard.is_held());
     for (key, _) in guard.tokens() {
         at(key).store(false, Ordering::SeqCst);

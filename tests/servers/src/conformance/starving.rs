@@ -42,7 +42,7 @@ pub fn lost_in_time_without_the_driver(adapter: &dyn Adapter) {
             .lock(format!("k{length}"))
             .ttl(Duration::from_millis(length));
         let guard = block_on(lock.try_acquire()).unwrap();
-        // wait for one or two extensions, so that the timer has moved
+        // wait for two renewals, so that the timer must move
         let mut lost = guard.lost();
         assert!(poll_once(&mut lost).is_pending());
         assert!(holds_within(Duration::from_secs(5), || guard
@@ -51,9 +51,9 @@ pub fn lost_in_time_without_the_driver(adapter: &dyn Adapter) {
             > 1));
         troubled.freeze();
         let until = guard.valid_until();
-        let work = block_on(guard.run(core::future::pending::<()>()));
-        let told = Instant::now();
         let lost = block_on(lost);
+        let told = Instant::now();
+        let work = block_on(guard.run(core::future::pending::<()>()));
         assert_eq!(lost.cause, LostCause::Expired);
         assert_eq!(lost.valid_until, until);
         assert_eq!(work, Err(lost));
@@ -192,7 +192,7 @@ pub fn reads_go_on_behind_a_blocked_write(adapter: &dyn Adapter) {
     assert_eq!(
         all_keys(&servers),
         ["first"],
-        "the writes were to be blocked"
+        "the proxy has not blocked the writes"
     );
     drop(crowd);
     proxies[0].heal();
@@ -298,8 +298,7 @@ impl Flood {
     }
 }
 
-/// The machine is suspended for longer than the lease. The lock is lost, and the holder learns it within two seconds, although no
-/// timer is due.
+/// The machine is suspended for longer than the lease. The lock is lost, and the holder learns it within two seconds.
 pub fn suspend_ends_the_lease(adapter: &dyn Adapter) {
     let servers = Fleet::start(3);
     let bench = Bench::new(adapter);

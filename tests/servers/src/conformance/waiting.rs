@@ -12,11 +12,12 @@ use quorlock_driver::{Fairness, Task, Verdict};
 use super::Adapter;
 use super::bench::{Bench, all_keys, block_on, client, poll_once, proxies, wait_ready, wait_until};
 use crate::proxy::Cut;
-use crate::servers::{Fleet, Server, statistics};
+use crate::safety::assert_safe;
+use crate::servers::{Fleet, Server, calls, statistics};
 
 /// Long enough to notice a waiter that polls.
 const WHILE: Duration = Duration::from_millis(500);
-/// A waiter with a subscription gets the lock within this time. Without one it would wait for a lease of ten seconds.
+/// A waiter with a subscription gets the lock within this time. If it missed the message, it would ask again only after 4 s.
 const SOON: Duration = Duration::from_secs(2);
 
 /// The number of scripts that a server has executed.
@@ -107,6 +108,8 @@ pub fn waiter_subscribes_again_on_a_new_connection(adapter: &dyn Adapter) {
     let asking = waiter.clone();
     let taken = thread::spawn(move || block_on(asking.lock("k").acquire()).unwrap());
     thread::sleep(WHILE / 5);
+    let subscriptions = || servers.iter().map(|it| calls(it, "subscribe")).sum::<u64>();
+    let before = subscriptions();
     for proxy in &proxies {
         proxy.cut(Cut::Reset);
     }
@@ -114,6 +117,10 @@ pub fn waiter_subscribes_again_on_a_new_connection(adapter: &dyn Adapter) {
         waiter.nodes().iter().any(|node| node.problem.is_some())
     });
     wait_ready(&waiter);
+    // a client on a connection of redis-rs never subscribes
+    wait_until("a new subscription", || {
+        before == 0 || subscriptions() > before
+    });
     thread::sleep(WHILE / 5);
     let released = Instant::now();
     drop(guard);
@@ -262,10 +269,8 @@ struct Resource {
 
 impl Resource {
     fn visit(&self) {
-        assert!(
-            !self.taken.swap(true, Ordering::SeqCst),
-            "two visitors at a time"
-        );
+        let taken = self.taken.swap(true, Ordering::SeqCst);
+        assert_safe(!taken, "two visitors at a time");
         self.visits.fetch_add(1, Ordering::SeqCst);
     }
 

@@ -227,7 +227,7 @@ impl Cluster {
         await_that("a replica is promoted", || {
             self[replica].info("replication", "role") == "master"
         });
-        await_that("the cluster is whole", || {
+        await_that("the cluster serves all slots", || {
             field(&self[replica], "cluster_state") == "ok"
         });
     }

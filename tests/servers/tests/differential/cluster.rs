@@ -1,4 +1,4 @@
-//! Embedded nodes that know the same about their cluster as real nodes give the same replies.
+//! Embedded nodes and real nodes give the same replies if they have the same view of their cluster.
 
 use core::time::Duration;
 use std::path::Path;

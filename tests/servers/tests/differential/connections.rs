@@ -1,6 +1,7 @@
 //! Connections: the handshake with a password, names, databases, malformed requests, and how connections end.
 
 use core::ops::RangeInclusive;
+use std::io::ErrorKind;
 
 use bytes::BytesMut;
 use fastrand::Rng;
@@ -82,7 +83,7 @@ impl Sessions {
             if !self.open[index].twins.embedded.is_open() {
                 let ended = self.open[index].twins.real.receive();
                 assert!(
-                    ended.is_err(),
+                    ended.is_err_and(|error| error.kind() != ErrorKind::WouldBlock),
                     "the node has closed connection {index}, the server has not"
                 );
                 self.open[index] = self.connect();
@@ -204,7 +205,7 @@ fn compare(twins: &mut Twins, output: &mut BytesMut, told: &[u8], now: ServerTim
     if !twins.embedded.is_open() {
         let end = twins.real.receive();
         assert!(
-            end.is_err(),
+            matches!(&end, Err(error) if error.kind() != ErrorKind::WouldBlock),
             "the server goes on with {end:?} after {}",
             told.escape_ascii()
         );

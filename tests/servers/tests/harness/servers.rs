@@ -372,7 +372,7 @@ fn scripts_see_the_clock_and_the_uptime_moves_with_it(plain: &Options) {
     // the server updates its cached time ten times a second
     let deadline = Instant::now() + Duration::from_secs(5);
     while uptime(&mut connection) < HOUR {
-        assert!(Instant::now() < deadline, "the uptime stands");
+        assert!(Instant::now() < deadline, "the uptime does not change");
         thread::sleep(Duration::from_millis(10));
     }
 }

@@ -62,7 +62,7 @@ fn one_frozen_server_does_not_set_the_pace<A: Adapter>() {
         all_ready::<A>(&client).await;
         pace(&client, ROUNDS, &mut Times::default()).await; // warm
         let (mut all, mut four) = Default::default();
-        // both take turns, so that other tests disturb them alike
+        // the two measurements alternate, so that other tests disturb both equally
         for _ in 0..10 {
             pace(&client, ROUNDS / 10, &mut all).await;
             fleet[2].pause();

@@ -91,10 +91,7 @@ fn connections_that_are_cut_for_a_second<A: Adapter>() {
         };
         let heal = || proxies.iter().for_each(Proxy::heal);
         let failures = hold_over::<A>(&client, &fleet, cut, heal).await;
-        assert_eq!(
-            failures, 1,
-            "an extension has failed, and nothing came of it"
-        );
+        assert_eq!(failures, 1, "no extension has failed during the outage");
     });
 }
 
@@ -159,7 +156,7 @@ fn a_loss_is_reported_in_time_when_all_servers_freeze<A: Adapter>() {
                 "told {:?} late",
                 told - guard.valid_until()
             );
-            assert!(early < Some(ttl / 2), "told without cause");
+            assert!(early < Some(ttl / 2), "the loss was reported too early");
             assert!(!guard.is_held());
             for server in fleet.iter() {
                 server.resume();

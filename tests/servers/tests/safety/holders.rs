@@ -98,7 +98,7 @@ impl Drop for Worker {
 
 /// The process of [`Worker`].
 #[test]
-#[ignore = "no test but the process of others"]
+#[ignore = "a helper process that other tests start"]
 fn worker() {
     let words = env::var(WORKER).expect("started by the test");
     let mut urls: Vec<_> = words.split(' ').collect();

@@ -250,7 +250,7 @@ fn a_client_that_may_not_kill_releases_again_after_the_deadline(plain: &Options)
     assert_eq!(keys(&server), [""; 0]);
     assert!(
         taken.elapsed() < MAX_TTL.as_duration(),
-        "the lease would have ended it"
+        "the key may have expired without a release"
     );
 }
 

@@ -1,6 +1,7 @@
 //! Clients that reach only some of the nodes, and locks that need all nodes.
 
 use core::assert_matches;
+use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
 use std::thread;
 use std::time::Instant;
@@ -155,9 +156,11 @@ fn connections_that_are_reset_all_the_time() {
     } = Behind::start();
     let other = client_of(fleet.iter(), &[0, 1, 2, 3, 4], RestartCheck::Off);
     let history = History::new();
-    let end = Instant::now() + STORM;
-    let compete = |client: &Client, name: &str| {
-        while Instant::now() < end {
+    let (began, tenures) = (Instant::now(), [0, 0].map(AtomicUsize::new));
+    let both_have_held = || tenures.iter().all(|it| it.load(Ordering::Relaxed) >= 10);
+    let goes_on = || began.elapsed() < if both_have_held() { STORM } else { 10 * STORM };
+    let compete = |client: &Client, name: &str, tenures: &AtomicUsize| {
+        while goes_on() {
             let lock = client.lock(KEY).ttl(LEASE);
             let Ok(guard) = smol::block_on(lock.acquire_within(LEASE / 4)) else {
                 continue;
@@ -165,19 +168,20 @@ fn connections_that_are_reset_all_the_time() {
             let id = history.acquired(KEY, name, Instant::now(), guard.valid_until());
             std::thread::sleep(Duration::from_millis(3));
             history.ended(id, Instant::now());
+            tenures.fetch_add(1, Ordering::Relaxed);
             smol::block_on(guard.release());
         }
     };
     std::thread::scope(|scope| {
-        scope.spawn(|| compete(&client, "through the storm"));
-        scope.spawn(|| compete(&other, "beside it"));
-        while Instant::now() < end {
+        scope.spawn(|| compete(&client, "through the storm", &tenures[0]));
+        scope.spawn(|| compete(&other, "beside it", &tenures[1]));
+        while goes_on() {
             proxies[fastrand::usize(0..5)].cut(Cut::Reset);
             std::thread::sleep(Duration::from_millis(fastrand::u64(1..10)));
         }
     });
     history.assert_exclusive();
-    assert!(history.len() >= 20, "only {} tenures", history.len());
+    assert!(both_have_held(), "tenures: {tenures:?}");
     for client in [client, other] {
         let report = smol::block_on(client.close(PATIENCE));
         assert!(report.unconfirmed.is_empty(), "{report:?}");

@@ -12,7 +12,7 @@ use quorlock_resp::Value;
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::history::{History, HoldId};
 use quorlock_tests::proxy::{Cut, Direction, Link, Proxy};
-use quorlock_tests::servers::{Options, Server};
+use quorlock_tests::servers::{Options, Server, calls};
 use quorlock_tests::{on_each_make, turn};
 
 use crate::{KEY, MAX_TTL, PATIENCE, builder, built};
@@ -149,14 +149,13 @@ fn a_lock_on_too_few_replicas_is_released(plain: &Options) {
             wanted: 1,
         };
         assert_eq!(*problem(&error), short, "{error}");
-        // sends the release to the replica
+        // waits until the primary has confirmed the release
         let report = client.close(PATIENCE).await;
         assert!(report.unconfirmed.is_empty());
     });
     assert_eq!(keys(&pair.primary), Vec::<String>::new());
-    // the key was on the replica, otherwise the test would prove nothing
-    let granted = pair.primary.info("commandstats", "cmdstat_wait");
-    assert!(granted.starts_with("calls="), "{granted}");
+    // `Pair::start` has sent the first `DEL`
+    assert!(calls(&pair.primary, "del") > 1, "no key was released");
 }
 
 /// The link is held, the first client asks for the lock, the replica takes over, and the second client asks for it.
@@ -288,7 +287,7 @@ fn a_grant_can_require_the_disk(plain: &Options) {
     let _turn = turn::take();
     let refused = |pair: &Pair| {
         let client = client_of(&pair.primary, Some(ONE_ON_DISK));
-        let error = smol::block_on(acquire(&client, PATIENCE)).expect_err("it can't say so");
+        let error = smol::block_on(acquire(&client, PATIENCE)).expect_err("WAITAOF must fail");
         assert_matches!(error, AcquireError::Rejected { .. }, "{error}");
         let Problem::CannotWait(words) = problem(&error) else {
             panic!("{error}")

@@ -170,7 +170,7 @@ fn a_clock_that_jumps_forward(plain: &Options) {
     }
 }
 
-/// A client counts a quarantine by its own clock. The second client has that of tokio, which a test can set forward.
+/// A client counts a quarantine by its own clock. The second client uses tokio's clock, which a test can set forward.
 #[test]
 fn the_clock_of_a_client_jumps_over_a_quarantine() {
     let _turn = turn::take();
@@ -483,7 +483,7 @@ fn a_guard_is_compared_with_the_run_of_the_connection(plain: &Options) {
     assert_eq!(
         items.next(),
         Some(Value::Integer(1)),
-        "a kept run id is granted"
+        "the node must grant a request with the old run id"
     );
 
     let server = trusted_server(plain, RestartCheck::Strict);

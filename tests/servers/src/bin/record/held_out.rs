@@ -93,7 +93,7 @@ fn lock(random: &mut Rng) -> Vec<String> {
     })
 }
 
-/// A word of up to 300 bytes, most often a short one.
+/// A word of up to 256 bytes, most often a short one.
 fn text(random: &mut Rng) -> String {
     let longest = 1 << random.u32(1..9);
     let len = random.usize(1..=longest);
