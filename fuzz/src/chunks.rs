@@ -30,7 +30,7 @@ pub fn check(input: &[u8]) {
     for (part, frame) in parts.frames.iter().zip(&whole.frames) {
         assert_eq!(part.bytes(), frame.bytes());
     }
-    borrow(limits, stream, &pieces, &whole.frames);
+    assert_eq!(borrow(limits, stream, &pieces, &whole.frames), whole.error);
     assert_eq!(commands(limits, pieces), commands(limits, [stream]));
 }
 
@@ -51,21 +51,29 @@ fn cut(mut stream: &[u8], lengths: [u8; 4]) -> Vec<&[u8]> {
     pieces
 }
 
-/// Reads borrowed replies from the pieces up to the first error, and compares them with these frames.
-fn borrow(limits: DecodeLimits, stream: &[u8], pieces: &[&[u8]], frames: &[Frame]) {
+/// Reads borrowed replies from the pieces up to the first error, and compares them with these frames. Returns the error.
+fn borrow(
+    limits: DecodeLimits,
+    stream: &[u8],
+    pieces: &[&[u8]],
+    frames: &[Frame],
+) -> Option<DecodeError> {
     let mut decoder = Decoder::new(limits);
     let mut frames = frames.iter();
     let (mut start, mut end) = (0, 0);
     for piece in pieces {
         end += piece.len();
         while let Ok(Some(reply)) = decoder.decode(&stream[start..end]) {
-            let frame = frames.next().expect("a frame less");
+            let frame = frames
+                .next()
+                .expect("more borrowed replies than owned frames");
             assert_eq!(reply.bytes(), frame.bytes());
             assert_eq!(reply.value(), frame.value());
             start += reply.len();
         }
     }
     assert_eq!(frames.next(), None, "a frame was missed");
+    decoder.decode(&stream[start..]).err()
 }
 
 /// Reads commands from the pieces, as a server does.

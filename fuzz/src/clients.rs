@@ -155,7 +155,7 @@ enum Step<'a> {
     Pause(Span),
     /// All connections that are not blocked make one round trip.
     RoundTrip,
-    /// Clients and servers work for this long.
+    /// Clients and servers work for this long, but for at most 20 round trips or timeouts.
     Run(Span),
     Server(u8, ServerStep),
     /// The client releases its oldest lock, or waits for the first key if it has none. This makes contention likely.
@@ -676,6 +676,7 @@ impl World {
         let (now, lives) = (self.now, &self.clients[client].lives);
         match event {
             Event::Acquired(it) => {
+                assert_eq!(it.token.is_none(), self.setup.is_unfenced, "{event:?}");
                 for key in lives.get(it.lock).keys.iter() {
                     let granted = self.clients.iter().flat_map(|it| it.lives.granted());
                     let mut held = granted.filter(|life| life.is_valid(now));
@@ -838,7 +839,9 @@ mod tests {
     fn run(setup: Setup, steps: impl IntoIterator<Item = Step<'static>>) {
         let mut world = World::new(setup);
         let start = [Step::Work(false), Step::Run(Span(50))];
-        start.into_iter().chain(steps).for_each(|it| world.step(it));
+        start.into_iter().for_each(|it| world.step(it));
+        assert_eq!(world.clients[0].lives.granted().count(), 1, "no lock");
+        steps.into_iter().for_each(|it| world.step(it));
         world.serve_all_waiters();
         world.close();
     }

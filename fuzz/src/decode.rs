@@ -25,8 +25,8 @@ pub fn check(input: &[u8]) {
     for frame in &outcome.frames {
         let reply = borrowing
             .decode(rest)
-            .expect("owned read it")
-            .expect("owned read it");
+            .expect("`decode_frame` accepted these bytes")
+            .expect("`decode_frame` found a whole frame");
         assert_eq!(reply.bytes(), frame.bytes());
         let whole = reply.bytes().ends_with(b"\r\n");
         assert!(whole, "{frame:?} ends in the middle");
@@ -43,7 +43,10 @@ pub fn check(input: &[u8]) {
 fn rewrite(frame: &Frame) {
     let mut written = BytesMut::new();
     encode::reply(&mut written, frame.as_reply(), Protocol::Resp2);
-    let mut decoder = Decoder::default();
+    let mut decoder = Decoder::new(DecodeLimits {
+        depth: u8::MAX.into(),
+        ..DecodeLimits::DEFAULT
+    });
     let plain = decoder.decode(&written).expect("RESP2 is RESP");
     assert_eq!(plain.expect("all of it").len(), written.len());
     written.clear();

@@ -93,7 +93,7 @@ fn tree(value: Value<'_>) -> Tree {
 mod tests {
     use super::*;
 
-    /// Each row of the table is necessary: its example differs, and no other row explains it.
+    /// The example of each row differs, and this row is the first that explains it.
     #[test]
     fn each_difference_has_its_example() {
         for (peers, example, reason) in meant() {

@@ -122,7 +122,7 @@ impl Intent {
             }
             Self::Extend(choice, ttl) => {
                 if let Some(lock) = lives.pick(choice) {
-                    // the events show whether it was refused
+                    // a refusal is allowed, and only the order of the events is checked
                     let _accepted = locks.extend(now, lock, lease(ttl));
                 }
             }

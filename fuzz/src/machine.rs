@@ -489,7 +489,7 @@ impl Reply {
         Some(match self {
             Self::Missing => AcquireReply::HeldByOther(None),
             Self::Done => AcquireReply::Granted,
-            // in a queue, every other refusal is for a waiter that is ahead
+            // with a fair queue, an odd number means that another waiter is ahead
             Self::HeldByOther(Some(left)) if claim.queue.is_some() && left % 2 == 1 => {
                 AcquireReply::NotNext(millis(left))
             }

@@ -146,7 +146,7 @@ impl Run {
                 };
             }
             Step::Command(choice, words, last) => {
-                // a word may be the text of a script: more of them than the node accepts would only measure the request itself
+                // a word may be a whole script, so with many words the request itself would exceed `MEMORY`
                 let words = words.iter().take(2 * LIMITS.arguments);
                 let mut arguments: Vec<&[u8]> = words.map(|&word| pick(&WORDS, word)).collect();
                 arguments.extend(last);
@@ -223,7 +223,13 @@ impl Run {
             assert_replies(&output);
             match progress {
                 Progress::Full => assert!(output.len() >= LIMITS.output, "full without output"),
-                Progress::Idle => break,
+                Progress::Idle => {
+                    let (input, mut more) = (&mut connection.input, BytesMut::new());
+                    self.node
+                        .handle_input(self.now, connection.id, input, &mut more);
+                    assert!(more.is_empty(), "idle with a complete request");
+                    break;
+                }
                 Progress::Waiting => {
                     // a host would stop reading, and not store more and more requests
                     connection.input.clear();
@@ -236,10 +242,14 @@ impl Run {
         assert!(left <= LIMITS.bulk.max(64 * 1024) + 2, "{left} bytes wait");
         while let Some(closed) = self.node.poll_closed() {
             assert!(!self.node.is_open(closed), "{closed} is closed and open");
+            let (mut ping, mut output) = (BytesMut::from("*1\r\n$4\r\nPING\r\n"), BytesMut::new());
+            self.node
+                .handle_input(self.now, closed, &mut ping, &mut output);
+            assert!(output.is_empty(), "{closed} is closed and gets a reply");
             self.connections.retain(|it| it.id != closed);
         }
         for connection in &self.connections {
-            assert!(self.node.is_open(connection.id), "closed without a word");
+            assert!(self.node.is_open(connection.id), "an unreported close");
         }
     }
 }

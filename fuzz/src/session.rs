@@ -28,13 +28,13 @@ enum Step<'a> {
 const LIMITS: DecodeLimits = DecodeLimits {
     depth: 16,
     elements: 256,
-    bulk: 2_048,
-    line: 1_024,
-    frame: 4_096,
+    bulk: 320,
+    line: 128,
+    frame: 512,
 };
 
 /// Runs a session, or reads the replies of a sentinel. For a session, checks that
-/// - each ticket comes back exactly once, in order, with its reply or when the connection ends;
+/// - the tag (`ticket`) of each command comes back exactly once, in order, with its reply or when the connection ends;
 /// - the session becomes ready once for each connection;
 /// - unread input is at most one unfinished frame.
 pub fn check(input: &[u8]) {
@@ -149,7 +149,8 @@ impl Run {
             assert_eq!(self.asked.len(), self.session.in_flight());
         }
         let unread = self.session.unread();
-        assert!(unread <= LIMITS.frame, "{unread}");
+        // the decoder checks the length of a frame only at the end of a line
+        assert!(unread <= LIMITS.frame + LIMITS.line + 3, "{unread}");
     }
 
     /// The connection ends, and another one begins.

@@ -15,9 +15,9 @@ pub(super) struct Peer {
 /// The result for the first frame of the input.
 #[derive(Debug)]
 pub(super) enum Said {
-    /// The input is not RESP.
+    /// The input is not RESP. For resp-rs, it may also be incomplete.
     Refused,
-    /// Nothing to compare: the decoder needs more input, or returned a piece of a streamed type.
+    /// Nothing to compare: a decoder other than resp-rs needs more input, or a decoder returned a piece of a streamed type.
     Unclear,
     /// A whole frame. The length is `None` if the decoder does not report it.
     Value { tree: Tree, length: Option<usize> },
@@ -248,7 +248,6 @@ mod resp_rs {
     //! resp-rs: complete and strict, except for streamed types, which it returns in pieces.
 
     use bytes::Bytes;
-    use resp_rs::ParseError;
     use resp_rs::resp3::{Frame, parse_frame};
 
     use super::{Said, all, pairs};
@@ -269,7 +268,7 @@ mod resp_rs {
                         None => Said::Unclear,
                     };
                 }
-                Err(ParseError::Incomplete) => return Said::Unclear,
+                // this includes "incomplete": our decoder must not find a whole frame there
                 Err(_) => return Said::Refused,
             }
         }
