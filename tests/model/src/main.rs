@@ -71,7 +71,7 @@ fn print(run: &Run, outcome: &Outcome) {
         println!("    NEVER SEEN: {}", sight.name());
     }
     if let Some(claim) = outcome.violated {
-        println!("    the shortest way to violate \"{}\":", claim.name());
+        println!("    a way to violate \"{}\":", claim.name());
     }
     for (number, (action, world)) in outcome.trace.iter().enumerate() {
         println!("    {:2}. {:40} {world}", number + 1, action.to_string());

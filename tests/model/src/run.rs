@@ -197,6 +197,8 @@ pub enum Sight {
     RestartedGrants,
     /// A release found the key of another owner while a second lease was valid.
     StaleRelease,
+    /// A renewal found the key of another owner.
+    StaleRenewal,
     /// Two clients believe that they hold the lock.
     TwoBelievers,
 }
@@ -233,17 +235,18 @@ impl Sight {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Contest => "one asks while the other holds",
+            Self::Contest => "a client asks while the other holds the lock",
             Self::Extended => "a lease is renewed",
             Self::Handover => "one lease follows another",
             Self::Held => "the lock is held",
             Self::LateAcquire => "an acquire is executed late",
-            Self::MetForeign => "a release meets another owner's key",
+            Self::MetForeign => "a release or an extension meets another owner's key",
             Self::Quarantine => "a node is kept out",
             Self::RefusedWrite => "a write is refused",
             Self::RestartedGrants => "a restarted node grants the next lease",
             Self::StaleRelease => "a release comes after the next grant",
-            Self::TwoBelievers => "two believe that they hold",
+            Self::StaleRenewal => "a renewal meets another owner's key",
+            Self::TwoBelievers => "two clients believe that they hold the lock",
         }
     }
 
@@ -259,6 +262,7 @@ impl Sight {
             Self::RefusedWrite => |_, world| world.resource.refused,
             Self::RestartedGrants => |_, world| world.history.restarted_grants,
             Self::StaleRelease => |_, world| world.history.stale_release,
+            Self::StaleRenewal => |_, world| world.history.stale_renewal,
             Self::TwoBelievers => |_, world| world.believers() >= 2,
         };
         Property::sometimes(self.name(), condition)

@@ -180,7 +180,7 @@ fn schedules() -> Vec<Run> {
                 ..EXTEND
             },
             &[Claim::OneHolder, Claim::OwnKeysOnly],
-            &[Sight::Extended, Sight::MetForeign],
+            &[Sight::Extended, Sight::StaleRenewal],
         ),
         long(holds(
             "extend-long",
@@ -191,7 +191,7 @@ fn schedules() -> Vec<Run> {
                 ..EXTEND
             },
             &[Claim::OneHolder, Claim::OwnKeysOnly],
-            &[Sight::Extended, Sight::MetForeign],
+            &[Sight::Extended, Sight::StaleRenewal],
         )),
         holds(
             "late-commands",
@@ -238,6 +238,15 @@ fn releases() -> Vec<Run> {
             },
             Claim::NoStaleDelete,
         ),
+        violated(
+            "foreign-key-unchecked",
+            "such nodes let a client change the key of another owner",
+            Scope {
+                owners: Owners::Ignored,
+                ..LATE
+            },
+            Claim::OwnKeysOnly,
+        ),
     ]
 }
 
@@ -252,7 +261,7 @@ fn pauses() -> Vec<Run> {
         ),
         violated(
             "pause-unfenced",
-            "its write arrives after that of the next holder, and the storage accepts it",
+            "a paused holder's write arrives after the next holder's write, and the storage accepts it",
             Scope {
                 writes: Writes::Unfenced,
                 ..PAUSE
@@ -274,7 +283,7 @@ fn clocks() -> Vec<Run> {
     vec![
         holds(
             "drift-within",
-            "each clock runs ahead by a tick, which is allowed",
+            "up to two clocks run ahead by a tick, which is allowed",
             Scope {
                 faults: Faults {
                     skews: 2,

@@ -285,6 +285,8 @@ impl World {
         let executed = memo::execute(server, self.now, request, scope);
         *server = executed.server;
         self.history.met_foreign |= executed.met_foreign;
+        self.history.stale_renewal |=
+            executed.met_foreign && request.operation == Operation::Extend;
         if executed.met_foreign && request.operation == Operation::Release {
             let is_stale = self.history.leases >= 2 && self.holders() == 1;
             self.history.stale_release |= is_stale;
@@ -420,8 +422,8 @@ impl World {
         false
     }
 
-    /// The next reply leads to no command and to no event but the result of a release, so the client may read it at once. This
-    /// does not apply if the reply may be lost. The reply to a release is always read at once: without it, the client could only
+    /// The client may read the next reply at once if that reply causes no command and no event, unless the scope lets the reply
+    /// get lost. The reply to a release is always read at once: without it, the client could only
     /// repeat a release that finds nothing.
     fn answer_decides_nothing(&mut self, who: Who, node: NodeId, scope: &Scope) -> bool {
         let Some(answered) = self.link(who, node).answers.front().cloned() else {
@@ -437,7 +439,7 @@ impl World {
         !has_work
     }
 
-    /// The next command is a release, and its key does not exist and can't come back: owners are unique, and no acquire of an
+    /// The next command is a release, and its owner does not have the key and can't get it: owners are unique, and no acquire of an
     /// earlier connection is left. This assumes that a release leaves other keys alone, which the runs with [`Until::End`] prove.
     fn release_finds_nothing(&self, who: Who, node: NodeId, scope: &Scope) -> bool {
         if scope.until == Until::End {

@@ -36,18 +36,20 @@ pub struct World {
 pub(crate) struct History {
     /// The number of leases of both clients.
     pub(crate) leases: u8,
-    /// The token of the last lease.
+    /// The highest token of all leases.
     pub(crate) token: Option<u64>,
     /// A lease did not have a larger token than the one before.
     pub(crate) token_fell: bool,
     /// A release or an extension changed the key of another owner.
     pub(crate) touched_foreign: bool,
-    /// A release found the key of another owner.
+    /// A release or an extension found the key of another owner.
     pub(crate) met_foreign: bool,
-    /// That happened while a second lease was valid.
+    /// A release found the key of another owner while a second lease was valid.
     pub(crate) stale_release: bool,
     /// Such a release deleted the key.
     pub(crate) stale_delete: bool,
+    /// A renewal found the key of another owner.
+    pub(crate) stale_renewal: bool,
     /// A restarted node was in the quorum of a second lease.
     pub(crate) restarted_grants: bool,
     /// A lease was renewed.
