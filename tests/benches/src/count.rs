@@ -1,7 +1,7 @@
 //! Counts instructions and allocations of a case, by running this program under valgrind.
 //!
-//! The counts are the same on every run, even on a busy machine. Valgrind also counts the allocations of C code, and does not
-//! slow down the timed runs.
+//! The counts are the same on every run, even on a busy machine. Unlike a counting allocator, valgrind also sees the
+//! allocations of C code, and does not slow down the timed runs.
 
 use core::fmt;
 use std::env;
@@ -166,8 +166,9 @@ const fn gate(
     }
 }
 
-/// The limits are for the profile `fast`, which CI builds anyway. The caller of the general commands formats one number, which allocates. The held-out streams have no limit, because the codec must
-/// not be tuned on them. Nor has the fenced command, because its length depends on the options of the lock.
+/// The limits are for the profile `fast`, which CI builds anyway. "quorlock general" allocates once, because its
+/// caller formats a number. The held-out streams have no limit, because the codec must not be tuned on them. The fenced command
+/// has none, because its length depends on the options of the lock.
 pub(crate) const GATES: [Gate; 16] = [
     gate("quorlock borrowed", "lockmix", 55, 0),
     gate("quorlock borrowed", "okonly", 65, 0),
@@ -208,7 +209,9 @@ pub(crate) fn check() -> ExitCode {
         "{:<20}{:<10}{:>14}{:>9}{:>14}{:>9}",
         "", "", "instructions", "at most", "allocations", "at most"
     );
-    for (case, gate) in Case::counted().filter_map(|case| Some((case, Gate::of(case)?))) {
+    let gated = || Case::counted().filter_map(|case| Some((case, Gate::of(case)?)));
+    assert_eq!(gated().count(), GATES.len(), "a gate names no case");
+    for (case, gate) in gated() {
         let counts = case.count();
         let verdict = if gate.holds(counts) { "" } else { "  BROKEN" };
         broken += usize::from(!gate.holds(counts));

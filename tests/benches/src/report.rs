@@ -280,7 +280,7 @@ struct Figures<'a> {
 }
 
 impl Figures<'_> {
-    /// The smallest time of a case, in ns per reply. Larger times include the load of other programs.
+    /// The median time of a case, in ns per reply.
     fn ns(&self, name: &'static str, stream: Stream, delivery: Delivery) -> Option<f64> {
         let timing = self.timings.get(&[name, stream.name(), delivery.name()])?;
         Some(timing.median)

@@ -66,7 +66,7 @@ const FRAMES: u32 = 20_000;
 
 const ROUNDS: usize = 31;
 
-/// The limits of memory: copying the stream, and searching for the end of every line.
+/// Two baselines: copying the stream, and searching for the end of every line.
 pub(crate) const MEMCPY: &str = "limit: memcpy";
 pub(crate) const MEMCHR: &str = "limit: memchr of CR";
 
@@ -204,7 +204,7 @@ pub(crate) fn large_reads() -> Timings {
     });
     let lines = LINES.each_ref().map(|size| {
         let reply = format!("+{}\r\n", "x".repeat(size.length));
-        // 60 kB is not a multiple of 16 kB, but this length is
+        // 240,000 is a multiple of all four lengths
         Column::new(size, &reply, 240_000 / size.length)
     });
     let bulks = BULKS.each_ref().map(|size| {

@@ -225,9 +225,10 @@ fn repeated(rounds: u32, mut command: impl FnMut(&mut BytesMut)) {
 
 fn redis_rs(command: Command, rounds: u32) {
     let mut out = buffer(Vec::with_capacity);
+    let mut built = redis::Cmd::new();
     for _ in 0..rounds * COMMANDS {
         out.clear();
-        let mut built = redis::Cmd::new();
+        built.clear();
         for word in black_box(command.words()) {
             match word {
                 Argument::Integer(number) => built.arg(number),

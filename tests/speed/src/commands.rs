@@ -52,7 +52,7 @@ impl Commands {
         ])
     }
 
-    /// What quorlock sends to a node. Its scripts are on all of them when this returns.
+    /// Records the commands that quorlock sends to a node. Also loads its scripts on all nodes.
     pub(crate) fn of_quorlock(nodes: &[Server], fencing: Fencing) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().build();
         let recorder = Recorder::before(&nodes[0]);
@@ -165,7 +165,7 @@ impl Recorder {
     }
 }
 
-/// Copies from one to the other until one of them is closed.
+/// Copies bytes from `from` to `to`, and records them, until a socket is closed.
 fn keep(mut from: TcpStream, mut to: TcpStream, said: &Mutex<[Vec<u8>; 2]>, speaker: usize) {
     let mut buffer = [0; 16 * 1024];
     while let Ok(len @ 1..) = from.read(&mut buffer) {

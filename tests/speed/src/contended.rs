@@ -1,4 +1,4 @@
-//! How often does a key change its owner that tasks of several clients want?
+//! How often does a key change its owner if tasks of several clients want it?
 
 use core::time::Duration;
 use std::io::{self, Write};

@@ -51,7 +51,7 @@ const fn on_node(make: Make) -> [f64; 2] {
     }
 }
 
-/// A figure, rounded to two decimals, with its limit. Notes when it is broken.
+/// A figure, rounded to two decimals, with its limit. Sets `broken` if the figure exceeds the limit.
 fn checked(figure: f64, most: f64, broken: &mut bool) -> String {
     let figure = (figure * 100.0).round() / 100.0;
     *broken |= figure > most;
@@ -132,7 +132,7 @@ fn instructions(nodes: usize, tasks: usize, pairs: usize) -> f64 {
     collected(&said)
 }
 
-/// What valgrind says at the end of a run.
+/// The number of instructions in the output of valgrind.
 fn collected(said: &str) -> f64 {
     let figure = said.rsplit_once("Collected :").map(|(_, behind)| behind);
     let figure = figure.and_then(|behind| behind.split_whitespace().next()?.parse().ok());

@@ -1,4 +1,4 @@
-//! How many locks per second do tasks take and release that each have a key of their own?
+//! How many locks per second do tasks take and release if each task has its own key?
 
 use core::time::Duration;
 use std::time::Instant;

@@ -22,6 +22,7 @@ pub(crate) fn measure(fleet: &Fleet) -> String {
         let figures = SUBJECTS.map(|subject| {
             let command = subject.process("--hold", &fleet[..nodes]).output();
             let output = command.expect("this program again");
+            assert!(output.status.success(), "{output:?}");
             String::from_utf8_lossy(&output.stdout).trim().to_owned()
         });
         [nodes.to_string()].into_iter().chain(figures).collect()
@@ -33,7 +34,7 @@ pub(crate) fn measure(fleet: &Fleet) -> String {
     )
 }
 
-/// What a process of its own does: takes the locks, and prints how much it has grown.
+/// Runs in a child process: takes the locks, and prints how many megabytes the process has grown by.
 pub(crate) fn hold(subject: Subject, urls: &[String]) {
     let (runtime, locks) = subject.start(urls);
     runtime.block_on(async {

@@ -76,7 +76,7 @@ pub(crate) fn round_trips_by_thread(
     let mut readers: Vec<_> = lanes.iter().map(Lane::share).collect();
     let until = Instant::now() + span;
     let (sender, receiver) = mpsc::channel();
-    // The reader names each command twice: when it may be sent, and when a majority has answered it.
+    // The reader signals twice for each command: when the writer may send it, and when a majority has answered it.
     let reader = thread::spawn(move || {
         while Instant::now() < until {
             for command in 0..2 {
@@ -123,6 +123,8 @@ struct Lane {
     tasks: usize,
     commands: Commands,
     buffer: Vec<u8>,
+    /// The time in the last command, in µs since 1970.
+    clock: i64,
 }
 
 impl Lane {
@@ -151,6 +153,7 @@ impl Lane {
             tasks,
             commands: commands.clone(),
             buffer: vec![0; 64 * 1024],
+            clock: 0,
         }
     }
 
@@ -183,15 +186,18 @@ impl Lane {
     /// Writes the commands from number `sent` to number `allowed`, counted from the start.
     fn write(&mut self, mut sent: usize, allowed: usize) {
         let cycle = self.ends.len();
-        let clock = micros();
+        self.clock = self.clock.max(micros());
         while sent < allowed {
             let from = sent % cycle;
             let to = cycle.min(from + allowed - sent);
             let start = |command: usize| command.checked_sub(1).map_or(0, |it| self.ends[it]);
             for command in from..to {
+                // all tasks share a counter, and `ZADD GT` changes it only for a higher token
+                self.clock += 1;
                 for (at, ahead) in &self.commands.at(command, self.tasks).times {
                     let at = start(command) + at;
-                    write!(&mut self.bytes[at..], "{}", clock + ahead).expect("room for a time");
+                    write!(&mut self.bytes[at..], "{}", self.clock + ahead)
+                        .expect("room for a time");
                 }
             }
             let bytes = &self.bytes[start(from)..start(to)];

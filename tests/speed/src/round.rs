@@ -20,8 +20,8 @@ pub(crate) struct Round {
 }
 
 impl Round {
-    /// Lets a subject do what it can for `span`. It gets the end, and returns how many locks it has taken and
-    /// released by then, each of which is half a pair.
+    /// Runs `work` for `span`. `work` gets the end of the round, and returns the number of acquires plus the number of releases
+    /// until then.
     pub(crate) fn measure(
         servers: &[Server],
         span: Duration,

@@ -129,7 +129,7 @@ fn raw(nodes: &[Server], release: &[&str], span: Duration) -> Vec<Duration> {
     take_turns(span, publish, answer)
 }
 
-/// Sends a command to all nodes. Returns when a majority had answered.
+/// Sends a command to all nodes. Returns the time at which a majority had answered.
 fn ask(nodes: &mut [Connection], command: &[&str]) -> Duration {
     let mut bytes = BytesMut::new();
     let words: Vec<_> = command.iter().map(|word| word.as_bytes()).collect();
@@ -140,7 +140,7 @@ fn ask(nodes: &mut [Connection], command: &[&str]) -> Duration {
     hear(nodes)
 }
 
-/// Reads one frame of each node. Returns when a majority had sent theirs.
+/// Reads one frame of each node. Returns the time at which it had the frames of a majority.
 fn hear(nodes: &mut [Connection]) -> Duration {
     let majority = nodes.len() / 2;
     let heard = nodes.iter_mut().map(|node| {
@@ -151,7 +151,7 @@ fn hear(nodes: &mut [Connection]) -> Duration {
 }
 
 /// One thread releases while the other one waits, again and again. `release` waits at the barrier when it holds the lock, and
-/// returns when it began to release. `acquire` returns when it had the lock.
+/// returns the time at which it began to release. `acquire` returns the time of its grant.
 fn take_turns(
     span: Duration,
     mut release: impl FnMut(&Barrier) -> Duration + Send,
