@@ -117,6 +117,16 @@ impl World<'_> {
         } = *wanted;
         let lost = wanted.stage == Stage::Lost;
         wanted.stage = Stage::Released { lost };
+        let settings = &self.plan.settings;
+        let mut timeout = settings.timing.release_timeout;
+        if let Some(replication) = settings.replication {
+            timeout = timeout.max(replication.timeout * 2);
+        }
+        if operation.finish == Finish::Done {
+            // the verdict may wait until the mark ends
+            timeout = timeout.max(operation.ttl);
+        }
+        wanted.answer_by = now + timeout;
         let Some(core) = &mut participant.core else {
             return;
         };

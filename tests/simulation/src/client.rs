@@ -215,14 +215,7 @@ impl Participant {
             if wanted.stage != Stage::Asked {
                 wanted.stage = Stage::Released { lost };
             }
-            wanted.must = false;
             wanted.lock
         })
-    }
-
-    /// A lock that should have had an answer before `now`.
-    pub(super) fn unanswered(&self, now: Instant) -> Option<&Wanted> {
-        let overdue = |wanted: &&Wanted| wanted.stage == Stage::Asked && wanted.answer_by < now;
-        self.wanted.iter().find(overdue)
     }
 }

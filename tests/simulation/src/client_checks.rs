@@ -75,7 +75,7 @@ impl Beliefs {
             let what = "a client extended a lock that it does not hold";
             return Err(Invariant::EventOrder.broken(what));
         }
-        if until <= now {
+        if until <= now || self.valid(now, life, lock).is_none() {
             let what = "a client extended a lock that is not valid";
             return Err(Invariant::ValidWhenTold.broken(what));
         }
@@ -155,7 +155,7 @@ fn millis(nanos: u64) -> f64 {
     core::time::Duration::from_nanos(nanos).as_secs_f64() * 1e3
 }
 
-/// Checks whether an event may follow the present state of its lock. `None`: the application does not expect events of this lock.
+/// Checks whether an event may follow the present state of its lock. `stage` returns `None` if no application expects its events.
 pub(super) fn check_order(
     client: usize,
     event: &Event,
@@ -215,8 +215,10 @@ pub(super) fn check_failure(failed: &AcquireFailed, spare: usize, adopts: bool) 
 
 /// Checks that a client has not closed a connection because of a reply. Simulated links never change bytes.
 pub(super) fn check_problem(problem: Option<&Problem>) -> Checked {
+    let starts = ["the server sent", "the server's reply"];
+    let blames_reply = |reason: &str| starts.iter().any(|it| reason.starts_with(it));
     match problem {
-        Some(Problem::Disconnected(reason)) if reason.starts_with("the server sent") => {
+        Some(Problem::Disconnected(reason)) if blames_reply(reason) => {
             Err(Invariant::RepliesUnderstood.broken(&**reason))
         }
         _ => Ok(()),

@@ -76,7 +76,7 @@ pub(super) fn server_at(endpoint: &Endpoint) -> (usize, usize) {
     (number % MOST_NODES, number / MOST_NODES)
 }
 
-/// What a node knows at first: the first `owners` nodes share all slots.
+/// The initial view of a node: the first `owners` nodes share all slots.
 pub(super) fn view(node: usize, owners: usize) -> ClusterView {
     let mut view = ClusterView::new(endpoint(node, 0));
     let first = |owner: usize| {
@@ -115,7 +115,7 @@ impl Server {
         endpoint(self.number, self.address)
     }
 
-    /// A replica has replaced the node, at another address. It knows the same about the cluster.
+    /// A replica has replaced the node, at another address. It keeps the node's view of the cluster.
     pub(super) fn move_in(&mut self, view: Option<ClusterView>) {
         if let Some(mut view) = view {
             let old = self.endpoint();

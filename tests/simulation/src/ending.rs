@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 
+use super::client::{Stage, Wanted};
 use super::clock::nanos;
 use super::invariant::{Checked, Invariant};
 use super::plan::{Ending, Finish, Operation};
@@ -29,9 +30,8 @@ impl World<'_> {
             max_ttl * 3 + RECOVERY
         };
         for client in 0..self.clients.len() {
-            let kept = |wanted: &super::client::Wanted| {
-                (wanted.operation.finish == Finish::Keep).then_some(wanted.lock)
-            };
+            let kept =
+                |wanted: &Wanted| (wanted.operation.finish == Finish::Keep).then_some(wanted.lock);
             let locks: Vec<_> = self.clients[client]
                 .wanted
                 .iter()
@@ -96,17 +96,19 @@ impl World<'_> {
     /// Checks that each operation of a running client has had its answer by its deadline.
     pub(super) fn check_answered(&self, client: usize) -> Checked {
         let participant = &self.clients[client];
-        let now = participant.clock.read(self.now);
+        // a fast clock may skip the nanosecond of a deadline, and a slow one may show it twice
+        let clock = participant.clock;
+        let has_passed = |by| by < clock.read(self.now) && clock.when(by) < self.now;
         // the process is paused, has only just resumed, or has not yet seen the step of its clock
         let steps_now = |(at, _)| nanos(at) == self.now;
         if participant.paused_until >= self.now || participant.clock.step.is_some_and(steps_now) {
             return Ok(());
         }
-        if !participant.closed && participant.closes_by.is_some_and(|by| by < now) {
+        if !participant.closed && participant.closes_by.is_some_and(has_passed) {
             let what = format!("client {client} has not closed by its deadline");
             return Err(Invariant::Progress.broken(what));
         }
-        let is_over = |by| by < now || participant.closed;
+        let is_over = |by| has_passed(by) || participant.closed;
         if participant
             .inspections
             .iter()
@@ -115,7 +117,14 @@ impl World<'_> {
             let what = format!("client {client} got no result of an inspection");
             return Err(Invariant::Progress.broken(what));
         }
-        match participant.unanswered(now) {
+        let awaits_answer = |it: &&Wanted| match it.stage {
+            Stage::Asked => true,
+            // a client that closes has only the deadline for closing
+            Stage::Released { .. } => participant.closes_by.is_none(),
+            Stage::Held | Stage::Lost => false,
+        };
+        let mut asked = participant.wanted.iter().filter(awaits_answer);
+        match asked.find(|it| has_passed(it.answer_by)) {
             None => Ok(()),
             Some(wanted) => Err(Invariant::Progress.broken(format!(
                 "client {client} got no answer for key {} by its deadline",
@@ -150,7 +159,6 @@ mod tests {
         event::{AcquireFailed, AcquireFailure},
     };
 
-    use super::super::client::{Stage, Wanted};
     use super::super::invariant::by_hand::{broken, locks, plan};
     use super::*;
 
@@ -205,6 +213,17 @@ mod tests {
             let found = broken(world.tell(0, &failed));
             assert_eq!(found, must.then_some(Invariant::Progress));
         }
+    }
+
+    /// The clients close at the deadline of the last requests. A request that ends for that reason was not granted either.
+    #[test]
+    fn i06_closing_does_not_excuse_a_missing_grant() {
+        let plan = plan();
+        let mut world = World::new(&plan, None);
+        world.start_client(0);
+        // no step of the run follows, so no node answers
+        world.calm_down().unwrap();
+        assert_eq!(broken(world.close(0, CLOSE)), Some(Invariant::Progress));
     }
 
     #[test]

@@ -49,6 +49,7 @@ impl World<'_> {
             }
             Event::AcquireFailed(it) => {
                 self.note(client, || failure(it.reason).into());
+                self.check_patience(client, it)?;
                 let wanted = self.clients[client].forget(it.lock);
                 let adopts = wanted
                     .as_ref()
@@ -63,6 +64,7 @@ impl World<'_> {
             Event::Extended(it) => {
                 check_quorum(it.extended, needed)?;
                 let until = clock.when(it.valid_until);
+                self.check_renewal(client, it, until)?;
                 self.beliefs.extended(self.now, life, it.lock, until)?;
                 (5, it.valid_until.as_nanos())
             }
@@ -103,6 +105,28 @@ impl World<'_> {
         Ok(())
     }
 
+    /// Checks that a waiter has not given up before its deadline, unless nodes reject it or its client closes.
+    fn check_patience(&self, client: usize, failed: &AcquireFailed) -> Checked {
+        let participant = &self.clients[client];
+        let now = participant.clock.read(self.now);
+        let has_time = participant.wanted.iter().any(|it| {
+            let waits = it.operation.patience.is_some() && it.operation.adopts.is_none();
+            it.lock == failed.lock && waits && now < it.answer_by
+        });
+        let is_early = match failed.reason {
+            AcquireFailure::Closed => participant.closes_by.is_none(),
+            AcquireFailure::Contended { .. }
+            | AcquireFailure::Deadline
+            | AcquireFailure::Unreachable => has_time,
+            AcquireFailure::Rejected => false,
+        };
+        if !is_early {
+            return Ok(());
+        }
+        let what = format!("client {client} gave up too early: {:?}", failed.reason);
+        Err(Invariant::FailureExplained.broken(what))
+    }
+
     fn acquired(&mut self, client: usize, acquired: &Acquired) -> Checked {
         let owner = OwnerName::of(acquired.owner);
         let participant = &mut self.clients[client];
@@ -128,6 +152,7 @@ impl World<'_> {
             token: acquired.token,
         });
         let operation = wanted.operation;
+        self.rounds.check_lease(owner, operation.ttl)?;
         if let Some(ticket) = operation.adopts {
             self.tally.adopted += 1;
             self.rounds.check_adoption(OwnerName::of(ticket.owner))?;
@@ -159,6 +184,21 @@ impl World<'_> {
         Ok(())
     }
 
+    /// Checks that the voters of a renewal have renewed the lease for as long as the client reports: `until`, in true time.
+    fn check_renewal(&self, client: usize, renewal: &Extended, until: u64) -> Checked {
+        let participant = &self.clients[client];
+        let belief = self.beliefs.valid(self.now, participant.life, renewal.lock);
+        // a short renewal leaves the validity as it is
+        if belief.is_some_and(|it| it.until >= until) {
+            return Ok(());
+        }
+        let wanted = participant.wanted.iter().find(|it| it.lock == renewal.lock);
+        let owner = OwnerName::of(wanted.and_then(|it| it.grant).expect("a grant").owner);
+        let voters = renewal.extended.iter();
+        let nodes = voters.map(|node| participant.peer(node).server);
+        self.rounds.check_renewed(owner, nodes, renewal.valid_until)
+    }
+
     fn lost(&mut self, client: usize, lock: LockId) {
         let participant = &mut self.clients[client];
         let life = participant.life;
@@ -187,6 +227,17 @@ impl World<'_> {
             let nodes = released.report.confirmed().iter();
             let nodes = nodes.map(|node| self.clients[client].peer(node).server);
             self.rounds.check_released(owner, nodes)?;
+            // a client that sends a mark again can't always tell what became of its key
+            if wanted.operation.finish != Finish::Done {
+                let nodes = released.report.released.iter();
+                let nodes = nodes.map(|node| self.clients[client].peer(node).server);
+                self.rounds.check_deleted(owner, nodes)?;
+                let was_held = wanted.stage == Stage::Released { lost: false };
+                if was_held && released.verdict == Verdict::ExpiredEarlier {
+                    let needed = self.plan.settings.needed(self.servers.len());
+                    self.rounds.check_expired(owner, needed)?;
+                }
+            }
         }
         let marked = owner.filter(|_| wanted.operation.finish == Finish::Done);
         let only_marked = NodeSet::first(self.servers.len())

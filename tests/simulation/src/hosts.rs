@@ -3,12 +3,14 @@
 
 use core::future::poll_fn;
 use core::net::SocketAddr;
+use core::panic::AssertUnwindSafe;
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
+use std::panic::resume_unwind;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
@@ -256,7 +258,16 @@ impl Hosts {
         &self,
         program: impl Future<Output = T> + Send + 'static,
     ) -> smol::Task<T> {
-        self.0.executor.spawn(program)
+        let world = self.clone();
+        self.0.executor.spawn(async move {
+            let result = smol::future::FutureExt::catch_unwind(AssertUnwindSafe(program)).await;
+            result.unwrap_or_else(|panic| {
+                // `run` must fail even if no program awaits this task
+                let report = async { panic!("a program in the background has panicked") };
+                world.tasks().push(world.0.executor.spawn(report));
+                resume_unwind(panic)
+            })
+        })
     }
 
     /// The time since the start.

@@ -73,13 +73,17 @@ impl World<'_> {
         };
         // it also reads nodes that have lost the holder's key
         let lease = nanos(self.plan.settings.max_ttl);
-        let has_forgotten = |it: &Server| it.forgot_at.is_some_and(|at| at + lease > belief.since);
+        let is_recent = |at: Option<u64>| at.is_some_and(|at| at + lease > belief.since);
+        // a failover does not lose that key, because the replicas have confirmed it
+        let has_forgotten = |it: &Server| is_recent(it.lost_data_at) && is_recent(it.forgot_at);
         if (self.servers.iter()).any(|it| is_repaired(it) || has_forgotten(it)) {
             return Ok(());
         }
-        self.tally.inspected_held += 1;
         match found.holder() {
-            Holder::Held { owner: it, .. } if it == owner.text()[..] => Ok(()),
+            Holder::Held { owner: it, .. } if it == owner.text()[..] => {
+                self.tally.inspected_held += 1;
+                Ok(())
+            }
             Holder::Unknown => Ok(()),
             Holder::Blocked(_) | Holder::Done(_) | Holder::Free | Holder::Held { .. } => {
                 let holder = belief.client;

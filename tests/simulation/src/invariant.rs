@@ -20,7 +20,8 @@ pub enum Invariant {
     Progress,
     /// I7: the verdict on a release is true on the nodes.
     TrueVerdicts,
-    /// I8: a key expires within the lease that its last renewal asked for. Not checked on a node whose clock has jumped.
+    /// I8: a round asks for the lease that the application wants, and a key expires within the lease of its last renewal. The
+    /// expiry is not checked on a node whose clock has jumped.
     DeadHoldersFree,
     /// I9: a client that has handled its timeout does not ask for another timeout at the same time. Not checked for busy
     /// clients, or with a low limit for commands in flight.
@@ -29,7 +30,7 @@ pub enum Invariant {
     EventOrder,
     /// I12: a running client hears of a loss before its validity ends.
     LossTold,
-    /// I13: a lock is valid when the client reports it as held.
+    /// I13: a lock is valid when the client reports it as held, and no renewal revives an expired lock.
     ValidWhenTold,
     /// I14: a client releases a lock on every node that may have granted it, and a closed client leaves no keys.
     NothingLeft,
@@ -41,11 +42,11 @@ pub enum Invariant {
     AllOrNone,
     /// A client sends at most one acquire and one release of a round to a node at a time.
     OneInFlight,
-    /// A grant and a renewal have as many votes as the settings ask for.
+    /// A grant and a renewal have as many votes as the settings ask for. The voters of a renewal have renewed the lease.
     FullQuorum,
     /// At most one client adopts a detached lock.
     OneAdoption,
-    /// The problems of the nodes explain why an acquisition has failed.
+    /// The problems of the nodes explain why an acquisition has failed, and a waiter does not give up before its deadline.
     FailureExplained,
     /// A client understands each reply of a node. Otherwise it would close a healthy connection, which no other invariant forbids.
     RepliesUnderstood,

@@ -246,6 +246,7 @@ impl World<'_> {
             // a real server answers `HELLO` even while it is busy or loading; the client sends this one after an unsubscribe
             let may_fail = it.fed == 0 && input[..] != b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n"[..];
             let error = error_for(self.plan, &request, self.now, numbers).filter(|_| may_fail);
+            let deleted = server.released_by(self.now, &request);
             let executed = match error {
                 Some(error) => server.refuse(self.now, &request, error, input, &mut output),
                 None => server.execute(self.now, session, &request, input, &mut output),
@@ -271,9 +272,18 @@ impl World<'_> {
                 }
             }
             if executed.code.is_some() {
+                self.rounds.deleted(node, &deleted);
                 self.rounds.executed(node, &request);
-            } else if executed.has_key && request.ask == Ask::Release {
-                self.rounds.refused(node, &request);
+            } else if request.ask == Ask::Release {
+                for (key, owner) in request.locks() {
+                    if server.holder(self.now, key) == Some(owner) {
+                        self.rounds.refused(node, owner);
+                    }
+                }
+            }
+            if (request.ask, executed.code) == (Ask::Extend, Some(1)) {
+                let now = self.clients[it.client].clock.read(self.now);
+                self.rounds.renewed(node, &request, now);
             }
             let answered = (executed.code, executed.refusal);
             self.tally.count_executed(&request, answered, late);
@@ -522,19 +532,20 @@ impl Connection {
 impl Connection {
     /// Checks that no request repeats one that is still on its way to the node.
     pub(super) fn check_single(&self, leaving: &[Request]) -> Checked {
-        let on_its_way = |request: &&Request| {
+        let on_its_way = |&(at, request): &(usize, &Request)| {
             // after an error, a client may send the same request in another form
             let mut earlier = self
                 .requests
                 .iter()
+                .chain(&leaving[..at])
                 .filter(|it| (it.form, it.giver) == (request.form, request.giver));
             let is_shared = |lock| request.locks().any(|other| other == lock);
             request.ask != Ask::Extend
                 && earlier.any(|it| it.ask == request.ask && it.locks().any(is_shared))
         };
-        match leaving.iter().find(on_its_way) {
+        match leaving.iter().enumerate().find(on_its_way) {
             None => Ok(()),
-            Some(request) => Err(Invariant::OneInFlight.broken(format!(
+            Some((_, request)) => Err(Invariant::OneInFlight.broken(format!(
                 "client {} sends node {} a second {} of the same round",
                 self.client,
                 self.node,
@@ -543,7 +554,7 @@ impl Connection {
         }
     }
 
-    /// Both ends are gone.
+    /// Whether the client's end is broken or closed. The node's end may still be open.
     pub(super) fn is_over(&self) -> bool {
         matches!(self.end, End::Broken | End::Closed)
     }

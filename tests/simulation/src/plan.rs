@@ -12,7 +12,7 @@ use quorlock_core::{
 /// The plan of a run. The same plan gives the same run, byte for byte.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Decides what the rest leaves open: delays, where messages are cut, and the jitter of clients. Each of these choices is a
+    /// Decides the random choices of the run: delays, where messages are cut, and the jitter of clients. Each of these choices is a
     /// hash of the seed and of what is decided, so that a plan with one fault less is otherwise the same run.
     pub seed: u64,
     /// The settings of the clients.
@@ -77,7 +77,7 @@ pub struct Settings {
     pub busy: Option<Duration>,
     /// Until the faults end, each client inspects a key after pauses of up to this time. `None`: no client inspects.
     pub inspect_within: Option<Duration>,
-    /// A node that runs answers a probe after this time, even if its links hold messages back. `None`: clients send no probes.
+    /// A node that runs answers a probe after this time, even if its links hold messages back. `None`: no probe gets an answer.
     pub probe_delay: Option<Duration>,
     /// A socket is full when this many bytes are on their way to its node. There is no limit when the faults are over.
     pub socket: usize,
@@ -123,16 +123,18 @@ impl Settings {
 }
 
 impl Settings {
-    /// How many of this many nodes must grant a lock.
-    pub(super) fn needed(&self, nodes: usize) -> usize {
-        match self.cluster {
-            Some(_) => 1,
-            None => self.quorum.needed(nodes).unwrap_or(1),
+    /// The size of a quorum. This does not call `Quorum::needed`, because the checks must notice a mistake in it.
+    pub(super) const fn needed(&self, nodes: usize) -> usize {
+        match (self.cluster, self.quorum) {
+            (Some(_), _) => 1,
+            (None, Quorum::All) => nodes,
+            (None, Quorum::Majority) => nodes / 2 + 1,
+            (None, Quorum::Votes(votes)) => votes,
         }
     }
 
-    /// How many of the nodes that vote on a key a quorum can do without.
-    pub(super) fn spare(&self, nodes: usize) -> usize {
+    /// The number of voters that a quorum can do without.
+    pub(super) const fn spare(&self, nodes: usize) -> usize {
         match self.cluster {
             Some(_) => 0,
             None => nodes - self.needed(nodes),
@@ -210,8 +212,8 @@ pub enum FaultKind {
         /// What happens to bytes that the client has sent.
         fate: Fate,
     },
-    /// A node dies, and the replica that has the most of its data replaces it, at the same address. Another replica takes the
-    /// place of that one. Nothing happens if the node has no replica, or is down.
+    /// A node dies, and the replica that has the most of its data replaces it: at the same address, except in a cluster.
+    /// The number of replicas stays the same. Nothing happens if the node has no replica, or is down.
     Failover {
         /// The node, by number.
         node: usize,
@@ -457,7 +459,7 @@ pub struct Operation {
     pub auto_extend: bool,
     /// The application renews the lease this long after the grant.
     pub extend_after: Option<Duration>,
-    /// It does that again and again, each time with a random length.
+    /// The application repeats the renewal every `extend_after`, each time with a lease of random length.
     pub varies_lease: bool,
     /// How long it holds the lock.
     pub hold: Duration,
@@ -500,7 +502,7 @@ impl Operation {
 /// Writes to the storage. For each write, the application first checks whether it holds the lock, and sends the write later.
 #[derive(Clone, Copy, Debug)]
 pub struct Writes {
-    /// The time from the grant to the first check, and from each write to the next check.
+    /// The time from the grant to the first check, and from each check to the next one.
     pub every: Duration,
     /// The time from a check to its write.
     pub thinking: Duration,

@@ -41,7 +41,7 @@ pub enum Profile {
     /// answer some requests with errors. Connections break while a request is on its way. Clients have small limits, and
     /// change the length of their leases.
     Restricted,
-    /// The defaults. All faults happen, except flushed nodes and jumping clocks.
+    /// The defaults. Clients and nodes crash or are paused, connections break, and links hold messages back.
     Safe,
     /// Restart check `strict`. Nodes are flushed as well.
     Strict,
@@ -206,8 +206,8 @@ impl Profile {
     fn settings(self, random: &mut Rng) -> Settings {
         let restart_check = match self {
             Self::Strict => RestartCheck::Strict,
-            // the uptime of a replica says nothing about lost locks, and a restart check that looks at clocks would exclude such
-            // nodes
+            // a restart check would miss a failover, because the replica's process is old, and would exclude nodes whose clocks
+            // drift much
             Self::Failovers | Self::FailoversUnheard | Self::NoDriftAllowance | Self::Unguarded => {
                 RestartCheck::Off
             }
@@ -707,7 +707,7 @@ impl Swarm {
         (kind, span)
     }
 
-    /// Half of the failovers come while the replica lags behind.
+    /// In a cluster, half of the failovers come while the replica lags behind.
     fn lag_before_failovers(&mut self) {
         for Fault { at, kind } in self.faults.clone() {
             if let FaultKind::Failover { node, .. } = kind

@@ -63,7 +63,7 @@ impl World<'_> {
         self.queue.push(self.now + lag, what);
     }
 
-    /// Answers the clients whose `WAIT` has timed out.
+    /// Answers the clients whose `WAIT` is confirmed or has timed out.
     pub(super) fn answer_waiting(&mut self, node: usize) -> Checked {
         while let Some(connection) = self.servers[node].poll_ready(self.now) {
             self.serve(connection)?;
@@ -288,7 +288,7 @@ impl Server {
         self.down_by = None;
         // only this check promises to notice a promotion
         self.forgot_at = (check == RestartCheck::Strict).then_some(now);
-        self.promoted_at = Some(now);
+        self.lost_data_at = Some(now);
     }
 }
 

@@ -1,7 +1,10 @@
 //! The rounds of every client, read from the bytes on the wire: which nodes were asked, which granted, and where the lock was
 //! released.
 
-use quorlock_core::RestartCheck;
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use quorlock_core::{Instant, RestartCheck};
 
 use super::invariant::{Checked, Invariant};
 use super::wire::{Ask, OwnerName, Request};
@@ -13,6 +16,10 @@ struct Round {
     open: u64,
     /// Nodes that have executed a release.
     released: u64,
+    /// Nodes on which a release has found all keys of the round.
+    deleted: u64,
+    /// Of these, nodes on which the first release has found them.
+    deleted_at_once: u64,
     /// Nodes that have set the key after a release, for a connection that had ended.
     overtaken: u64,
     granted: u64,
@@ -21,14 +28,18 @@ struct Round {
     /// Its client has left the lock to another one, so its key may stay.
     is_detached: bool,
     is_adopted: bool,
+    /// The lease in its last acquire, in milliseconds.
+    lease_ms: i64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     /// By the number of the client's process, then by the number of the round.
-    rounds: Vec<Vec<Round>>,
+    by_process: Vec<Vec<Round>>,
     /// The nodes form a cluster. A lock follows its slot to other nodes, and is released there.
     clustered: bool,
+    /// For each owner and node, when its renewals end, on the clock of its client.
+    renewed_until: BTreeMap<(OwnerName, usize), Instant>,
 }
 
 impl Rounds {
@@ -41,7 +52,7 @@ impl Rounds {
 
     fn of(&mut self, owner: OwnerName) -> &mut Round {
         let grow = |len: usize, index: usize| len.max(index + 1);
-        let lives = &mut self.rounds;
+        let lives = &mut self.by_process;
         lives.resize_with(grow(lives.len(), owner.life), Vec::new);
         let rounds = &mut lives[owner.life];
         rounds.resize(grow(rounds.len(), owner.round), Round::default());
@@ -53,6 +64,9 @@ impl Rounds {
         let Some((_, owner)) = request.lock else {
             return;
         };
+        if matches!(request.ask, Ask::Acquire { .. } | Ask::HandOver) {
+            self.of(owner).lease_ms = request.lease_ms;
+        }
         let given_back = if self.clustered { u64::MAX } else { 1 << node };
         match request.ask {
             Ask::Acquire { .. } => self.of(owner).open |= 1 << node,
@@ -90,10 +104,8 @@ impl Rounds {
     }
 
     /// A node has refused a release, and has the key. It needs another release.
-    pub(super) fn refused(&mut self, node: usize, request: &Request) {
-        if let Some((_, owner)) = request.lock {
-            self.of(owner).open |= 1 << node;
-        }
+    pub(super) fn refused(&mut self, node: usize, owner: OwnerName) {
+        self.of(owner).open |= 1 << node;
     }
 
     /// A node has executed an acquire. `has_key`: the owner has the key now. `young`: the node may have forgotten grants.
@@ -154,9 +166,66 @@ impl Rounds {
         }
     }
 
+    /// A node has deleted all keys of these owners. Call this before [`executed`](Self::executed).
+    pub(super) fn deleted(&mut self, node: usize, owners: &[OwnerName]) {
+        for owner in owners {
+            let round = self.of(*owner);
+            round.deleted |= 1 << node;
+            round.deleted_at_once |= (1 << node) & !round.released;
+        }
+    }
+
+    /// Checks that a release has found the keys of this owner on these nodes, as its client reports.
+    pub(super) fn check_deleted(
+        &mut self,
+        owner: OwnerName,
+        mut nodes: impl Iterator<Item = usize>,
+    ) -> Checked {
+        let deleted = self.of(owner).deleted;
+        match nodes.find(|node| deleted >> node & 1 == 0) {
+            None => Ok(()),
+            Some(node) => Err(Invariant::TrueVerdicts.broken(format!(
+                "node {node} counts as released, but it did not have the key"
+            ))),
+        }
+    }
+
+    /// Checks that no quorum had the keys of a lock that is reported as expired. Not checked in a cluster, where keys move.
+    pub(super) fn check_expired(&mut self, owner: OwnerName, needed: usize) -> Checked {
+        let had = self.of(owner).deleted_at_once.count_ones() as usize;
+        if self.clustered || had < needed {
+            return Ok(());
+        }
+        let what = format!("a lock is reported as expired, but {had} nodes had its key");
+        Err(Invariant::TrueVerdicts.broken(what))
+    }
+
     /// Whether this node has never had the key of this owner. False in a cluster, where keys move.
     pub(super) fn never_had_key(&mut self, owner: OwnerName, node: usize) -> bool {
         !self.clustered && self.of(owner).granted >> node & 1 == 0
+    }
+
+    /// A node has renewed a lease, while the clock of the client shows `now`.
+    pub(super) fn renewed(&mut self, node: usize, request: &Request, now: Instant) {
+        if let Some((_, owner)) = request.lock {
+            let until = self.renewed_until.entry((owner, node)).or_default();
+            *until = (now + Duration::from_millis(request.lease_ms.unsigned_abs())).max(*until);
+        }
+    }
+
+    /// Checks that these nodes have renewed the lease of this owner until `valid_until`, or for longer.
+    pub(super) fn check_renewed(
+        &self,
+        owner: OwnerName,
+        mut nodes: impl Iterator<Item = usize>,
+        valid_until: Instant,
+    ) -> Checked {
+        match nodes.find(|node| self.renewed_until.get(&(owner, *node)) < Some(&valid_until)) {
+            None => Ok(()),
+            Some(node) => Err(Invariant::FullQuorum.broken(format!(
+                "node {node} counts, but it has not renewed the lease for that long"
+            ))),
+        }
     }
 
     /// A node has granted an acquire of a connection that has ended.
@@ -168,6 +237,16 @@ impl Rounds {
     /// The nodes on which a late acquire has set the key of this owner after its release, one bit for each.
     pub(super) fn overtaken(&mut self, owner: OwnerName) -> u64 {
         self.of(owner).overtaken
+    }
+
+    /// Checks that the round of this owner has asked the nodes for the lease that the application wants.
+    pub(super) fn check_lease(&mut self, owner: OwnerName, wanted: Duration) -> Checked {
+        let asked = self.of(owner).lease_ms;
+        if u128::from(asked.unsigned_abs()) == wanted.as_millis() {
+            return Ok(());
+        }
+        let what = format!("a client asked for a lease of {asked} ms instead of {wanted:?}");
+        Err(Invariant::DeadHoldersFree.broken(what))
     }
 
     /// A client has detached the lock of this owner.
@@ -186,7 +265,7 @@ impl Rounds {
     /// Whether the keys of this owner may stay after its client has closed: a detached lock, or the mark of a job.
     pub(super) fn may_stay(&self, owner: OwnerName) -> bool {
         let round = self
-            .rounds
+            .by_process
             .get(owner.life)
             .and_then(|it| it.get(owner.round));
         owner.round == OwnerName::DONE.round || round.is_some_and(|it| it.is_detached)
@@ -195,7 +274,7 @@ impl Rounds {
     /// A client has closed. Checks that it has released every round on all nodes that did not refuse it, except for the nodes in
     /// `unconfirmed`.
     pub(super) fn check_undone(&self, life: usize, unconfirmed: u64) -> Checked {
-        let rounds = self.rounds.get(life).into_iter().flatten();
+        let rounds = self.by_process.get(life).into_iter().flatten();
         let is_open = |&(round, it): &(usize, &Round)| {
             it.open & !unconfirmed != 0 && !self.may_stay(OwnerName { life, round })
         };
@@ -266,7 +345,7 @@ mod tests {
         );
         rounds.sent(3, &release);
         assert_eq!(broken(rounds.check_undone(2, 0)), None);
-        rounds.refused(3, &release);
+        rounds.refused(3, OWNER);
         assert_eq!(
             broken(rounds.check_undone(2, 0)),
             Some(Invariant::NothingLeft)

@@ -62,10 +62,10 @@ pub(super) struct Server {
     pub(super) sent: Offset,
     /// When the next `WAIT` times out, in true time; `u64::MAX` if there is none.
     pub(super) timer: u64,
-    /// When it replaced another node, if it was a replica.
-    pub(super) promoted_at: Option<u64>,
-    /// When it started with fewer keys than it had before.
+    /// When it last restarted (even with all its keys), was flushed, or replaced a node under the restart check `strict`.
     pub(super) forgot_at: Option<u64>,
+    /// When it last lost data: by a restart, by a flush, or because it replaced another node.
+    pub(super) lost_data_at: Option<u64>,
     /// The keys that it has after the next start.
     snapshot: Option<Disk>,
 }
@@ -83,7 +83,7 @@ pub(super) struct Executed {
     pub(super) code: Option<i64>,
     /// The reply, and all later ones, wait for replicas.
     pub(super) waits: bool,
-    /// The redirect or error of a node that does not own the slot.
+    /// The label of the redirect or error with which the node refused the request.
     pub(super) refusal: Option<&'static str>,
     /// The owner in the request has the key now.
     pub(super) has_key: bool,
@@ -126,8 +126,8 @@ impl Server {
             replicas: Vec::new(),
             sent: Offset::default(),
             timer: u64::MAX,
-            promoted_at: None,
             forgot_at: None,
+            lost_data_at: None,
             snapshot: None,
         };
         if let Some(owners) = plan.settings.cluster {
@@ -226,6 +226,12 @@ impl Server {
         let refusal = wire::refusal(&output[answered..]).filter(|it| !is_trial(it));
         let after = look(self);
         let mut checked = key_checks::check_all(request, code, &before, &after);
+        if request.ask == Ask::Extend && code == Some(1) {
+            let least = Some(time.as_millis() + request.lease_ms);
+            if after.iter().flatten().any(|look| look.expires < least) {
+                checked = Err(Invariant::AllOrNone.broken("an extension did not renew every key"));
+            }
+        }
         let own = request.lock.map(|(_, owner)| owner);
         let has_key = after
             .iter()
@@ -326,6 +332,19 @@ impl Server {
         self.clock.when(self.clock.read(now) + left)
     }
 
+    /// The owners that this request releases, if they have all their keys.
+    pub(super) fn released_by(&self, now: u64, request: &Request) -> Vec<OwnerName> {
+        if !matches!(request.ask, Ask::HandOver | Ask::Release) {
+            return Vec::new();
+        }
+        let former = |(key, own): (usize, OwnerName)| (key, request.giver.unwrap_or(own));
+        let locks = || request.locks().map(former);
+        let has_all = |owner: &OwnerName| {
+            locks().all(|(key, it)| it != *owner || self.holder(now, key) == Some(it))
+        };
+        locks().map(|(_, owner)| owner).filter(has_all).collect()
+    }
+
     /// The owner of a key.
     pub(super) fn holder(&self, now: u64, key: usize) -> Option<OwnerName> {
         Some(self.standing(now, key)?.0)
@@ -349,8 +368,8 @@ impl Server {
 
     /// Whether deleted keys may be back on the node.
     pub(super) fn may_have_old_keys(&self, now: u64) -> bool {
-        let since = self.promoted_at.map(|at| Duration::from_nanos(now - at));
-        self.is_young(now) || since.is_some_and(|since| since <= self.max_ttl * 101 / 100)
+        let since = self.lost_data_at.map(|at| Duration::from_nanos(now - at));
+        since.is_some_and(|since| since <= self.max_ttl * 101 / 100)
     }
 
     /// Keeps the present keys for the restart after this fault.
@@ -379,12 +398,15 @@ impl Server {
         self.down_by = None;
         self.sent = Offset::default();
         self.forgot_at = Some(now);
+        if memory != Memory::Kept {
+            self.lost_data_at = Some(now);
+        }
     }
 
     /// Deletes all keys.
     pub(super) fn flush(&mut self, now: u64) {
         self.order(now, &[b"FLUSHALL"]);
-        self.forgot_at = Some(now);
+        (self.forgot_at, self.lost_data_at) = (Some(now), Some(now));
     }
 
     /// Executes the command of an operator.

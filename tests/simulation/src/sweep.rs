@@ -53,8 +53,8 @@ impl Progress {
     }
 }
 
-/// Runs the plans of `count` seeds, starting with `from`. The result does not depend on the number of processors. After `most`
-/// failures, no new seed starts.
+/// Runs the plans of `count` seeds, starting with `from`. After `most` failures, no new seed starts. With fewer
+/// failures, the result does not depend on the number of processors.
 ///
 /// The failures are in the order of their seeds.
 pub fn sweep(
@@ -143,7 +143,7 @@ impl Kept {
 }
 
 /// Removes operations and faults from a plan as long as it still breaks `invariant`: many at a time at first, then single ones (delta
-/// debugging, Zeller and Hildebrandt, 2002). What is left happens as before, because a removed fault changes nothing else in a run.
+/// debugging, Zeller and Hildebrandt, 2002). Removing a fault does not change the random choices for the rest of the run.
 #[must_use]
 pub fn shrink(plan: &Plan, invariant: Invariant) -> Kept {
     let breaks = |kept: &Kept| {

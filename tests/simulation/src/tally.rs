@@ -70,7 +70,7 @@ tally! {
     repeated: "executed again",
     /// Releases that found the key of another owner, and did not touch it.
     foreign_releases: "releases of another's key",
-    /// Acquires that were refused or not sent, because the node may have forgotten locks.
+    /// Quarantines that clients reported, and acquires that a node refused because it was not armed.
     guarded: "refused after a restart",
     /// Nodes that a client reported because they may evict keys.
     evicting: "nodes that may evict",
@@ -94,7 +94,7 @@ tally! {
     unknown_scripts: "unknown scripts",
     /// Acquires that a node refused because their deadline had passed.
     past_deadline: "acquires past their deadline",
-    /// Inspections of a lock that a client held all the time.
+    /// Inspections that found the client that held the lock all the time.
     inspected_held: "inspected while held",
     /// Probes that a node answered.
     probes: "probes answered",
@@ -229,8 +229,8 @@ pub struct Required {
 }
 
 impl Required {
-    /// What a sweep must cover if all protections are on: each event in one of ten seeds on average, which is a fraction of the
-    /// usual number.
+    /// The counts that a sweep must reach if all protections are on: one event of each kind for every ten seeds. The usual counts
+    /// are several times as high.
     #[must_use]
     pub fn of(profile: Profile, tally: &Tally, seeds: u64) -> Vec<Self> {
         let always = [
@@ -304,7 +304,7 @@ impl Required {
         } else if profile == Profile::Tickets {
             &[&forgetting, &lone, &restricted, &tickets]
         } else if profile == Profile::Fair {
-            &[&forgetting]
+            &[&forgetting, &[("refused behind a waiter", tally.behind)]]
         } else {
             &[&forgetting, &lone]
         };

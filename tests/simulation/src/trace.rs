@@ -20,7 +20,7 @@ pub enum Place {
     Resource,
 }
 
-/// People count from one.
+/// Numbers clients and nodes from one.
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -94,10 +94,10 @@ pub enum Item {
         from: u64,
         /// The end; the same as `from` for a single moment.
         until: u64,
-        /// A short text: `restarts empty`, `paused`, `cut off`.
+        /// A short text: `crashes, starts empty`, `paused`, `cut off`.
         label: String,
     },
-    /// A short text at a place: `acquired`, `lost`, `write refused`.
+    /// A short text at a place: `acquired`, `lost`, `stale write refused`.
     Note {
         /// The place.
         place: Place,

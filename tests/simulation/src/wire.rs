@@ -66,7 +66,7 @@ fn last_digits(text: &[u8], base: u32) -> Option<usize> {
 /// The purpose of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ask {
-    /// Acquires a lock. `heals`: a holder repairs a key that the node has lost.
+    /// Acquires a lock. `heals`: the script gets no token, as when a holder repairs a key.
     Acquire { heals: bool },
     /// Asks whether the node is armed.
     Arm,
@@ -80,7 +80,7 @@ pub(super) enum Ask {
     HandOver,
     /// Subscribes to a channel, or unsubscribes.
     Listen,
-    /// A part of the handshake. Touches no lock.
+    /// Any other request, such as a part of the handshake or an inspection. Changes no lock.
     Other,
     /// Sends `ASKING`, before a request for a slot that is moving to the node.
     Asking,

@@ -32,7 +32,7 @@ pub(super) struct World<'p> {
     pub(super) now: u64,
     pub(super) queue: Queue,
     pub(super) clients: Vec<Participant>,
-    /// Those of the plan, and then the adoptions.
+    /// The operations of the plan, followed by the adoptions that the run adds.
     pub(super) operations: Vec<Operation>,
     /// The client of each process, by the number of the process.
     pub(super) lives: Vec<usize>,
@@ -317,6 +317,8 @@ impl<'p> World<'p> {
 
     /// Polls a client until it has nothing more to do, and sets its timer.
     pub(super) fn poll(&mut self, client: usize) -> Checked {
+        // the events below would hide that an answer is late
+        self.check_answered(client)?;
         let mut written = Vec::new();
         let mut next = None;
         while let Some(core) = self.core(client) {

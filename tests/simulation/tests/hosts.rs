@@ -1,4 +1,4 @@
-//! Tests jobs, semaphores and tickets of the driver in a simulated world. For each rule, a second test shows that it breaks
+//! Tests jobs, semaphores and tickets of the driver in a simulated world. For some rules, a second test shows that it breaks
 //! without the protection.
 #![allow(
     clippy::indexing_slicing,
@@ -190,8 +190,8 @@ fn second_host(
     })
 }
 
-/// The host is interrupted before its first answer, or after it has seen the other host. Its time to wait may end meanwhile: then
-/// the error must be final too, or the command would start to wait afresh.
+/// The host is paused before its first answer, or after it has seen the other host. The error must be final even if its patience
+/// ends during the pause. Otherwise its caller would start to wait again.
 #[test]
 fn a_host_that_may_have_missed_the_mark_does_not_run_the_job() {
     for awake in [Duration::ZERO, Duration::from_secs(2)] {
@@ -287,7 +287,7 @@ fn connected<const N: usize>(world: &Hosts) -> [Client; N] {
     clients
 }
 
-/// The first look of the late host sees the marks, and may wait for the frozen node. Later looks come after the end of the marks.
+/// The first inspection of the late host sees the marks, and may wait for the frozen node. The marks expire before the next one.
 #[test]
 fn a_later_look_does_not_hide_the_marks_that_the_first_has_seen() {
     for (nodes, without_mark) in [(3, None), (3, Some(1)), (4, Some(1))] {
@@ -579,9 +579,9 @@ fn a_key_is_still_granted_if_callers_cancel_under_overload() {
                 let keys = ["hot".to_owned(), format!("own-{caller}")];
                 let (lock, clock) = (client.lock_all(&keys[..count]).acquire(), world.clone());
                 let patience = Duration::from_millis(300);
-                tasks.push(
-                    world.spawn(async move { within(&clock, patience, lock).await.is_some() }),
-                );
+                tasks.push(world.spawn(async move {
+                    matches!(within(&clock, patience, lock).await, Some(Ok(_)))
+                }));
                 world.sleep(Duration::from_millis(1)).await;
             }
             let mut granted = 0;
@@ -747,7 +747,7 @@ fn a_crowd_does_not_hold_up_callers_of_other_clients_or_other_permits() {
         world.sleep(Duration::from_secs(1)).await;
         assert!(
             other_client.metrics().contended > 0,
-            "it tries the other permit"
+            "the other client has not tried a permit"
         );
     });
 }
@@ -796,7 +796,7 @@ fn a_whole_crowd_finds_the_only_free_permit() {
     });
 }
 
-/// Each caller would ask for each permit, and block its thread meanwhile.
+/// Otherwise each caller would ask for each permit, and block its thread meanwhile.
 #[test]
 fn a_closed_client_is_not_asked_for_its_other_permits() {
     let world = Hosts::new(1, 0);
@@ -973,7 +973,7 @@ fn the_renewal_of_a_lock_of_parts_names_the_part_that_was_not_renewed() {
     });
 }
 
-/// Each host may be the first on another node.
+/// A different host may reach each node first.
 #[test]
 fn one_of_several_single_tries_gets_a_lock_of_parts() {
     assert!(always(|seed| {
@@ -1274,7 +1274,7 @@ fn a_holder_that_can_not_renew_is_told_of_a_deleted_key() {
     });
 }
 
-/// The waiter can't tell from its own lease how long that of the holder is.
+/// The waiter can't infer the length of the holder's lease from its own.
 #[test]
 fn the_holder_of_a_deleted_key_is_told_first_if_the_waiter_has_another_lease() {
     let is_told_first = |seed, (held, wanted): (u64, u64)| {
@@ -1595,7 +1595,7 @@ fn a_lock_that_runs_out_of_time_does_not_blame_healthy_nodes() {
     assert!((1..100).contains(&failures), "{failures} failures");
 }
 
-/// Otherwise a test could fail in one run of many, and its seed would not show why.
+/// Otherwise the seed of a failed test would not reproduce the failure.
 #[test]
 fn a_seed_repeats_the_pauses_of_clients_and_their_choice_of_a_permit() {
     let run = |seed| {
@@ -1914,7 +1914,7 @@ fn a_host_in_doubt_waits_for_a_holder_that_it_sees() {
         let mut turn = pin!(second.acquire_within(Duration::MAX));
         assert!(within(&world, SECOND, &mut turn).await.is_none());
         world.sleep(SECOND * 10).await;
-        // this look fails
+        // the next inspection fails
         world.freeze(0, SECOND * 2);
         turn.await
     });
@@ -1952,7 +1952,7 @@ fn a_job_is_not_done_if_an_outage_has_outlasted_its_mark() {
     assert_eq!(run, Ok(JobRun::DoneUnmarked(())));
 }
 
-/// The first try has found the node in quarantine, but that was not why the host could not look for the mark.
+/// The first try finds the node in quarantine. But the later outage hides the mark, so the error must name the outage.
 #[test]
 fn a_host_in_doubt_names_the_outage_that_has_hidden_the_mark() {
     let second = Duration::from_secs(1);
@@ -2017,7 +2017,7 @@ fn a_host_that_gives_up_says_why() {
     assert_matches!(error, AcquireError::Closed, "{error}");
 }
 
-/// A token ages while the client connects, for example through sentinels.
+/// A login token ages while the client connects, for example through sentinels.
 #[test]
 fn credentials_are_renewed_in_time_after_a_slow_connect() {
     let world = Hosts::new(1, 0).slow_to_connect(SECOND * 2);
@@ -2158,7 +2158,7 @@ fn a_node_that_is_down_does_not_vouch_for_its_former_server() {
     );
 }
 
-/// A look for the mark ends before the slowest node answers. The host must know the server of that node all the same.
+/// An inspection ends before the slowest node answers. The host must still notice when the server of that node is replaced.
 #[test]
 fn a_host_notices_a_new_server_on_its_most_distant_node() {
     let world = Hosts::new(5, 0).distant(&[1, 1, 50, 1, 50]);
@@ -2200,7 +2200,7 @@ fn a_restart_just_before_the_wait_does_not_keep_a_host_from_a_failed_job() {
     assert_matches!(turn, Ok(JobTurn::Mine(_)));
 }
 
-/// The node is frozen for 4 s of the handshake, so its first time allows a clock that is 4 s ahead.
+/// The node is frozen for 4 s of the handshake, so the first reading of its clock is uncertain by 4 s.
 #[test]
 fn a_slow_handshake_does_not_hide_a_later_jump_of_the_clock() {
     let world = Hosts::new(1, 0).distant(&[100]);
@@ -2454,7 +2454,7 @@ fn inspections_at_the_same_time_get_their_own_answers() {
     });
 }
 
-/// The mark goes to all nodes. But the last one was never asked for the lock, so it can't make up for the key that is gone.
+/// Node 2 is down, so the lock has a bare quorum. Then node 1 loses the key, and only node 0 confirms the mark.
 #[test]
 fn a_job_is_not_done_if_its_key_is_missing_on_a_bare_quorum() {
     let world = Hosts::new(3, 0);
@@ -2728,9 +2728,9 @@ fn client_with_own_addresses(world: &Hosts, number: u8) -> (Client, [SocketAddr;
     (builder.unwrap().build().unwrap(), addresses)
 }
 
-/// How often two punctual hosts run a job of 15 s. The first one is cut off for this long at the end of its work, and the second
-/// one sees all nodes all the time. The mark is meant to last for 5 s.
-fn runs_after_an_outage_at_the_end(seed: u64, outage: Duration) -> usize {
+/// How many of two punctual hosts report `Done` for a job of 15 s, and how many `DoneElsewhere`. The first one is cut off for this
+/// long at the end of its work, and the second one sees all nodes all the time. The mark is meant to last for 5 s.
+fn runs_after_an_outage_at_the_end(seed: u64, outage: Duration) -> (usize, usize) {
     let world = Hosts::new(3, seed);
     let runs = Arc::new(Mutex::new(Vec::new()));
     let host = |number: u8| {
@@ -2758,15 +2758,21 @@ fn runs_after_an_outage_at_the_end(seed: u64, outage: Duration) -> usize {
     let runs = runs.lock().unwrap();
     println!("seed {seed}, outage {outage:?}: {runs:?}");
     let is_done = |run: &&_| matches!(run, Ok(JobRun::Done(())));
-    runs.iter().filter(is_done).count()
+    let is_skipped = |run: &&_| matches!(run, Ok(JobRun::DoneElsewhere(_)));
+    (
+        runs.iter().filter(is_done).count(),
+        runs.iter().filter(is_skipped).count(),
+    )
 }
 
 #[test]
 fn a_waiting_host_sees_a_mark_that_is_written_late() {
     for outage in (3_600..5_400).step_by(200).map(Duration::from_millis) {
-        assert!(always(
-            |seed| runs_after_an_outage_at_the_end(seed, outage) <= 1
-        ));
+        assert!(always(|seed| {
+            let (done, skipped) = runs_after_an_outage_at_the_end(seed, outage);
+            // After a longer outage, the first host may connect too late. It then reports `DoneUnmarked`, and the job runs again.
+            done == 1 && (skipped == 1 || outage > Duration::from_millis(4_400))
+        }));
     }
 }
 
@@ -2825,7 +2831,7 @@ fn turn_after_a_single_mark(
     })
 }
 
-/// A short mark may have been written late. A long one has not, so the marks of the other nodes would last as long.
+/// A short mark may have been written late, and so outlast the other marks. A long mark shows that the others have not expired yet.
 #[test]
 fn a_single_mark_stops_a_host_only_if_other_marks_may_have_expired_unseen() {
     for outage in (1_000..1_800).step_by(100).map(Duration::from_millis) {
@@ -3030,7 +3036,7 @@ fn a_frequent_job_is_marked_although_a_node_dies_right_after_its_mark() {
     }));
 }
 
-/// Each run of `quorlock run -n` is such a client. It knows only the clocks of the nodes that are connected so far.
+/// Each `quorlock run -n` starts a new client. That client knows only the clocks of the nodes that are connected so far.
 #[test]
 fn the_first_try_of_a_new_client_succeeds_with_two_bad_nodes_of_five() {
     const HOUR: Duration = Duration::from_hours(1);
@@ -3525,7 +3531,9 @@ fn a_ticket_has_the_token_and_the_rest_of_the_lease() {
     let guard = world.run(lock.acquire()).unwrap();
     pass(&world, SECOND * 6);
     let token = guard.token().unwrap().to_string();
+    let before = std::time::SystemTime::now();
     let ticket = guard.detach().unwrap();
+    assert!(ticket.ends() > before + SECOND);
     assert!(ticket.ends() < std::time::SystemTime::now() + SECOND * 2);
     assert_eq!(ticket.to_string().split(':').nth(4), Some(&*token));
     // the text of a ticket needs a key, but no token

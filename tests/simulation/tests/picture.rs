@@ -42,12 +42,13 @@ fn a_good_run_is_drawn_and_folded() {
         story,
         "client 1",
         "node 3",
-        "slow",
         "acquired: two of three",
         "released",
     ] {
         assert!(all.contains(expected), "{expected} is not in {all}");
     }
+    // in the title, and as the label of the fault
+    assert_eq!(all.matches("slow").count(), 2, "{all}");
     // nothing happens between the last grant at 80 ms and the release at 1 s
     assert!(all.contains("≈ 920 ms"), "{all}");
     let (width, _) = size(&svg);
@@ -68,7 +69,7 @@ fn the_most_crowded_run_is_legible() {
     let count = |part: &str| all.matches(part).count();
     assert_eq!(count("wants the"), 24);
     assert_eq!(count("and says so"), 24);
-    // the sixth message would have come after the violation
+    // the sixth restart of each node would have come after the violation
     assert_eq!(count("restarts from"), 25);
     assert_eq!(count("write refused, its"), 1);
     // columns count from one, clients in the code count from zero

@@ -194,7 +194,9 @@ impl World {
 
     /// If no client holds or wants a lock and no message is on its way, only marks and tickets may have keys.
     fn check_keys_are_gone(&self) {
-        if !(self.holds.is_empty() && self.requests.is_empty() && self.steps.is_empty()) {
+        let mut steps = self.steps.values();
+        let is_quiet = steps.all(|it| matches!(it, Step::Acquire(_)));
+        if !(self.holds.is_empty() && self.requests.is_empty() && is_quiet) {
             return;
         }
         for key in ["a", "b"] {
@@ -440,13 +442,13 @@ impl World {
         );
     }
 
-    /// Ends a lock in one of the ways that there are, and acquires another one later.
+    /// Releases, finishes, detaches or cancels a lock, and acquires another one later.
     fn end(&mut self, client: usize, lock: LockId) {
         let now = at(self.now);
         let Hold { keys, former } = self.holds.remove(&(client, lock.to_bits())).unwrap();
         let key = names(&keys).next().unwrap();
         let core = &mut self.clients[client];
-        // in the end, nothing may follow
+        // after the last request, a lock must leave no mark and no ticket
         let is_over = self.now > LAST_REQUEST;
         match self.rng.u8(..10) {
             _ if is_over => core.release(now, lock).unwrap(),

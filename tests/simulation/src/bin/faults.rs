@@ -110,7 +110,7 @@ fn remove_others(copy: &Path, directory: &Path, files: &BTreeSet<PathBuf>) {
     }
 }
 
-/// Copies the files that git tracks. An unchanged file keeps its time, so that cargo does not rebuild it.
+/// Copies the sources, except those that git ignores. An unchanged file keeps its time, so that cargo does not rebuild it.
 fn copy_sources(copy: &Path) {
     let list = Command::new("git")
         .args([

@@ -90,7 +90,7 @@ impl World {
                 }
                 Output::Event(event) => return Some(event),
                 Output::Write(conn) => {
-                    let connection = self.nodes.get_mut(&conn).expect("it stands");
+                    let connection = self.nodes.get_mut(&conn).expect("an open connection");
                     let Ok(()) = self.client.write(conn, |bytes| {
                         connection.send(bytes);
                         Ok::<_, !>(bytes.len())

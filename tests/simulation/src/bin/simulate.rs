@@ -229,7 +229,7 @@ fn show(progress: &Progress, all: u64) {
             let (done, failed) = (progress.done(), progress.failed());
             let seconds = began.elapsed().as_secs();
             eprint!("{start}{done} of {all} seeds, {failed} failed, {seconds} s{end}");
-            // without a terminal there is no progress to show
+            // a failure to show the progress must not end the sweep
             let _ = io::stderr().flush();
         }
     }

@@ -227,7 +227,7 @@ fn with_its_watchdog() -> Plan {
     plan
 }
 
-/// Connections break at every point of an acquisition and a release. Nodes execute the lost bytes late or never, and each message
+/// Connections break at every point of an acquisition. Nodes execute the lost bytes late or never, and each message
 /// arrives in two pieces. Every key must expire.
 fn cut_anywhere() -> Plan {
     let mut plan = world(2, 3, 1_200);
@@ -239,7 +239,7 @@ fn cut_anywhere() -> Plan {
         break_one_in: 0,
         error_one_in: 0,
     });
-    let (mut at, mut strikes) = (ms(100), 0);
+    let mut strikes = 0;
     for round in 0..6 {
         let (client, start) = (round % 2, 100 + 150 * round as u64);
         plan.operations.push(waits(client, start, 140, 20));
@@ -249,8 +249,9 @@ fn cut_anywhere() -> Plan {
             } else {
                 Fate::Lost
             };
+            // each cut comes a little later in its acquisition, which takes about 4 ms
+            let at = ms(start) + Duration::from_micros(100 + 250 * strikes);
             plan.faults.push(cut(at, client, step, fate));
-            at += Duration::from_micros(47_300);
             strikes += 1;
         }
     }

@@ -65,8 +65,8 @@ pub(super) const ALL: &[Scenario] = &[
                 ("extended", 1),
                 ("releases verified", 3),
                 ("executed again", 29),
-                // two releases of the waiter at the node that refused it, and the release of the first holder at each node, all
-                // of them twice
+                // two releases of the waiter at the node that refused it, each executed twice, and the second copy of the first
+                // holder's release at each node
                 ("releases of another's key", 7),
             ],
         )),

@@ -270,7 +270,7 @@ pub(super) const ALL: &[Scenario] = &[
 /// The node that both clients reach.
 const SHARED: usize = 2;
 
-/// When its fault happens.
+/// The time of the disaster, in milliseconds.
 const STRIKE: u64 = 300;
 
 /// Five nodes. The first client does not reach the last two nodes, the second client does not reach the first two.
@@ -489,7 +489,7 @@ fn moves() -> Plan {
     plan
 }
 
-/// The waiter's deadline comes before its next poll.
+/// The waiter's deadline comes before its next retry, so it gets the lock only if a message wakes it.
 fn waits_elsewhere() -> Plan {
     let mut plan = cluster(1_500);
     plan.settings.timing.retry.first = ms(5);

@@ -7,7 +7,7 @@ use super::script::{
 };
 use super::{Off, On, Scenario, Version};
 use crate::Plan;
-use crate::plan::{Distance, FaultKind, Memory, Network, Way};
+use crate::plan::{Distance, FaultKind, Memory, Network, Operation, Way};
 
 /// The scenarios of this kind.
 pub(super) const ALL: &[Scenario] = &[
@@ -279,7 +279,11 @@ fn crossed() -> Plan {
     let mut plan = two_keys(2);
     plan.operations = vec![
         both(waits(0, 100, 2_500, 20)),
-        both(waits(1, 100, 2_500, 20)),
+        Operation {
+            key: 1,
+            with: Some(0),
+            ..waits(1, 100, 2_500, 20)
+        },
     ];
     plan
 }

@@ -82,7 +82,7 @@ fn waiters_whose_replies_get_lost_let_others_pass() {
     assert_passes_flaw(Flaw::OneWay, Fairness::Off);
 }
 
-/// Each request is too short for a streak of its own.
+/// Each request ends before it has failed for long enough to pause. So the client must count failures across requests.
 #[test]
 fn loops_of_short_waits_let_others_pass() {
     for flaw in [Flaw::Breaks, Flaw::OneWay] {
@@ -137,7 +137,7 @@ fn waiters_that_need_a_node_with_a_key_that_outlasts_any_lease_let_others_pass()
     }
 }
 
-/// It is not enough that they have no places during their pauses: one of them nearly always has a round.
+/// The waiters give up their places while they pause. That is not enough, because some waiter is nearly always in a round.
 #[test]
 fn many_fair_waiters_that_get_a_permanent_error_let_others_pass() {
     let world = bare_quorum();

@@ -34,7 +34,7 @@ enum Health {
 
 #[derive(Debug)]
 struct Sentinel {
-    /// The node that it names, and the epoch.
+    /// The node that this sentinel reports as the primary, and the epoch.
     names: (usize, u64),
     /// Whether the user may not read the epoch.
     hides_epoch: bool,

@@ -20,7 +20,7 @@ const BEGIN: Duration = Duration::from_millis(500);
 /// How long grants are counted. A debug build is about ten times slower.
 const SPAN: Duration = Duration::from_millis(if cfg!(debug_assertions) { 250 } else { 1_000 });
 
-/// Numbers of clients and nodes.
+/// Numbers of nodes and clients.
 const GROUPS: &[(usize, usize)] = if cfg!(debug_assertions) {
     &[(3, 3)]
 } else {
@@ -34,7 +34,7 @@ const TIMES: u64 = if cfg!(debug_assertions) { 40 } else { 200 };
 enum Trouble {
     /// The node is paused all the time.
     Frozen,
-    /// The node is paused for 300 ms, runs for 20 ms, and so on.
+    /// The node freezes four times, and runs for 20 ms after each time.
     Flapping,
     /// The replies of the node take this many milliseconds.
     Slow(u64),
@@ -96,9 +96,9 @@ fn grants(
         match trouble {
             Trouble::Frozen => plan.faults.push(pause(node, BEGIN, SPAN)),
             Trouble::Flapping => {
-                let starts = (0..4).map(|count| BEGIN + ms(320) * count);
-                plan.faults
-                    .extend(starts.map(|at| pause(node, at, ms(300))));
+                let starts = (0..4).map(|count| BEGIN + SPAN / 4 * count);
+                let span = (SPAN / 4).saturating_sub(ms(20));
+                plan.faults.extend(starts.map(|at| pause(node, at, span)));
             }
             Trouble::Slow(answers) => {
                 for link in distances.iter_mut().filter(|link| link.node == node) {
@@ -126,6 +126,7 @@ fn check_progress(fairness: Fairness, percent: u64) {
     ];
     for (nodes, clients) in GROUPS.iter().copied() {
         let all_up = grants(fairness, (nodes, clients), &[]);
+        assert!(all_up > 10, "{all_up} grants without faults");
         for trouble in kinds {
             for (first, count) in [(0, nodes / 2), (nodes / 2 + 1, 1)] {
                 let troubled: Vec<_> = (first..first + count).map(|node| (node, trouble)).collect();
@@ -148,7 +149,7 @@ fn i06_frozen_and_slow_nodes_do_not_set_the_pace_of_queues() {
     check_progress(Fairness::QUEUE, 30);
 }
 
-/// A refusal comes at once, but a grant waits for the replicas. A client must not take the node that grants for a late one.
+/// A refusal comes at once, but a grant waits for the replicas. A client must not mistake a granting node for a slow node.
 #[test]
 fn i06_a_split_vote_ends_although_replicas_confirm_slowly() {
     const CLIENTS: usize = 5;
@@ -182,9 +183,7 @@ fn i06_a_split_vote_ends_although_replicas_confirm_slowly() {
             delay: WAY,
             except: near.collect(),
         };
-        let outcome = run(&plan);
-        assert_eq!(outcome.violation, None);
-        outcome.tally.acquired > 0
+        crate::grants(&plan) > 0
     };
     // the last three seeds have failed once
     let seeds = (0..200).chain([442, 490, 1_228]);
@@ -237,11 +236,7 @@ fn crowd(seed: u64, clients: usize) -> Plan {
 
 /// Checks that the plan of each of five seeds has at least this many grants.
 fn check_grants(least: u64, plan_of: impl Fn(u64) -> Plan) {
-    let granted = [0, 1, 2, 3, 4].map(|seed| {
-        let outcome = run(&plan_of(seed));
-        assert_eq!(outcome.violation, None);
-        outcome.tally.acquired
-    });
+    let granted = [0, 1, 2, 3, 4].map(|seed| crate::grants(&plan_of(seed)));
     assert!(granted.iter().all(|it| *it >= least), "{granted:?}");
 }
 
@@ -373,7 +368,7 @@ fn the_winner_of_a_tie_break_has_time_to_ask_again_with_a_short_lease() {
         for operation in &mut plan.operations {
             (operation.at, operation.ttl) = (ms(3_000), ms(1_100));
         }
-        run(&plan).tally.acquired
+        crate::grants(&plan)
     };
     assert_eq!([1, 2, 3, 4, 5].map(grants), [4; 5]);
 }
@@ -386,7 +381,7 @@ fn clients_in_two_regions_get_the_lock_while_the_third_node_is_down() {
     let grants = |seed| {
         let mut plan = regions(seed, &round_trips, ms(20_000));
         plan.faults.push(down(2));
-        run(&plan).tally.acquired
+        crate::grants(&plan)
     };
     assert_eq!([1, 2, 3, 4, 5].map(grants), [10; 5]);
 }
@@ -400,7 +395,7 @@ fn distant_clients_get_two_keys_while_a_node_is_down() {
             (operation.at, operation.with) = (ms(1_500), Some(1));
         }
         plan.faults.push(down(0));
-        run(&plan).tally.acquired
+        crate::grants(&plan)
     };
     let slow: Vec<u64> = (0..30).filter(|seed| grants(*seed) < 2).collect();
     assert_eq!(slow, [0; 0]);
@@ -417,9 +412,7 @@ fn distant_clients_get_the_lock<const NODES: usize>(seed: u64) -> bool {
     for operation in &mut plan.operations {
         operation.at = ms(3_000 + random.u64(..50));
     }
-    let outcome = run(&plan);
-    assert_eq!(outcome.violation, None);
-    outcome.tally.acquired == 3
+    crate::grants(&plan) == 3
 }
 
 /// Each client sees other nodes as late, so two of them may think that they win the tie-break. And a client that loses it must
@@ -440,7 +433,7 @@ fn a_split_vote_does_not_wait_for_a_frozen_node_after_the_rival_has_released() {
         // the third client has the lock first, so that the others subscribe
         (plan.operations[2].at, plan.operations[2].hold) = (ms(100), ms(800));
         plan.faults.push(pause(2, ms(1_150), ms(60_000)));
-        run(&plan).tally.acquired
+        crate::grants(&plan)
     };
     assert_eq!([1, 2, 3, 4, 5].map(grants), [3; 5]);
 }
@@ -551,7 +544,7 @@ fn a_distant_client_with_short_deadlines_does_not_stop_the_others() {
         ..distant
     }));
     // 87 grants are possible
-    let grants = run(&plan).tally.acquired;
+    let grants = crate::grants(&plan);
     assert!(grants >= 60, "{grants} grants");
 }
 

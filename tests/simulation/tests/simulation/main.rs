@@ -28,10 +28,17 @@ fn sweep(seeds: Range<u64>, plan: impl Fn(u64) -> Plan) -> Tally {
         sum.add(&outcome.tally);
         if let Some(violation) = outcome.violation {
             let span = sum.span.as_secs_f32();
-            panic!("seed {seed}, the {count}. one, after {span:.1} s of virtual time: {violation}");
+            panic!("seed {seed}, run {count}, after {span:.1} s of virtual time: {violation}");
         }
     }
     sum
+}
+
+/// The number of grants in a run. Panics if the run violates an invariant.
+fn grants(plan: &Plan) -> u64 {
+    let outcome = run(plan);
+    assert_eq!(outcome.violation, None, "seed {}", plan.seed);
+    outcome.tally.acquired
 }
 
 /// The first violation in these seeds.

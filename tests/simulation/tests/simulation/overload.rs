@@ -9,6 +9,8 @@ use quorlock_simulation::plan::{
 };
 use quorlock_simulation::run;
 
+use crate::grants;
+
 /// The number of locks. Each has its own key.
 const LOCKS: u32 = 1_000;
 
@@ -48,13 +50,6 @@ fn plan(gap: Duration, patience: Duration) -> Plan {
             at: BEGIN + gap * LOCKS + patience,
         },
     }
-}
-
-fn grants(plan: &Plan) -> u64 {
-    let outcome = run(plan);
-    assert_eq!(outcome.violation, None);
-    println!("{} grants", outcome.tally.acquired);
-    outcome.tally.acquired
 }
 
 #[test]

@@ -4,7 +4,7 @@ use core::ops::Range;
 use core::time::Duration;
 
 use fastrand::Rng;
-use quorlock_simulation::plan::{Fate, Fault, FaultKind, Network, Plan};
+use quorlock_simulation::plan::{Fate, Fault, FaultKind, Finish, Network, Plan};
 use quorlock_simulation::sweep::seeds;
 use quorlock_simulation::{Invariant, Profile, Required, Tally, record, run};
 
@@ -119,7 +119,10 @@ fn i18_queues_of_waiters_change_nothing_but_the_order() {
         plan
     });
     assert_seen(&[("refused behind a waiter", calm.behind)], 1);
-    assert_eq!(calm.handed_over, 0, "past the queues");
+    assert_eq!(
+        calm.handed_over, 0,
+        "a handover has bypassed the fair queue"
+    );
 }
 
 #[test]
@@ -158,7 +161,7 @@ fn node_of(fault: &Fault) -> usize {
     }
 }
 
-/// The allowance is so wide that only it keeps two clients from holding a lock, not the early notice of a loss.
+/// The clocks drift so far that the early notice of a loss is not enough. Only the drift allowance prevents two holders.
 #[test]
 fn i18_clocks_may_drift_as_far_as_is_allowed() {
     let plan = |seed| {
@@ -202,7 +205,7 @@ fn i18_operators_turn_eviction_on_and_off() {
     let plan = |seed: u64| {
         let mut random = Rng::with_seed(seed.rotate_left(40));
         let mut plan = Profile::Mixed.plan(seed);
-        // clients read the policy after four of these
+        // clients read the eviction policy after four ping intervals
         plan.settings.timing.ping_after = Duration::from_millis(100);
         for _ in 0..random.u8(1..=4) {
             let node = random.usize(..plan.node_clocks.len());
@@ -433,16 +436,29 @@ fn i14_every_requested_lock_is_released() {
 #[test]
 fn i14_no_key_is_left_if_leases_outlast_the_run() {
     const LEASE: Duration = Duration::from_secs(40);
-    for profile in [Profile::Safe, Profile::Restricted] {
+    for profile in [
+        Profile::Safe,
+        Profile::Restricted,
+        Profile::Mixed,
+        Profile::Tickets,
+    ] {
         let sum = sweep(seeds(14_500_000, 2 * SEEDS), |seed| {
             let mut plan = profile.plan(seed);
             plan.settings.max_ttl = LEASE;
             for operation in &mut plan.operations {
                 (operation.ttl, operation.varies_lease) = (LEASE, false);
+                if operation.finish == Finish::Done {
+                    // a mark would outlast the run too, and a closing client rightly names the nodes that have refused it
+                    operation.finish = Finish::Release;
+                }
             }
-            // the key of a dead client would block the rest of the run
-            let is_crash = |fault: &Fault| matches!(fault.kind, FaultKind::ClientCrash { .. });
-            plan.faults.retain(|fault| !is_crash(fault));
+            // A dead client leaves its key. So does an acquire that a node executes again after its release.
+            plan.faults.retain(|fault| {
+                !matches!(
+                    fault.kind,
+                    FaultKind::ClientCrash { .. } | FaultKind::Repeat { .. }
+                )
+            });
             plan
         });
         let seen = [("acquired", sum.acquired), ("connections cut", sum.cuts)];
@@ -566,6 +582,6 @@ fn i10_without_one_fault_the_rest_of_a_run_stays_the_same() {
     plan.faults.push(last);
     plan.ending = quorlock_simulation::plan::Ending::Stop { at: last.at };
     let with = run(&plan);
-    // the fault itself is one more event
+    // only the digests are compared, because the fault itself counts as one more event
     assert_eq!(with.tally.digest, without.tally.digest);
 }
