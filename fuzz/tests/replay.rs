@@ -56,9 +56,14 @@ fn replay_archive(check: Check, target: &str) -> usize {
 
 /// Replays a target. There must be at least `floor` inputs, so that a moved directory does not pass unnoticed.
 fn replay_all(target: &str, floor: usize, check: Check) {
-    let inputs = replay_files(check, "regressions", target)
-        + replay_files(check, "seeds", target)
-        + replay_archive(check, target);
+    let regressions = replay_files(check, "regressions", target);
+    let seeds = replay_files(check, "seeds", target);
+    // the archive alone reaches the floor
+    let has_regressions = matches!(target, "differential" | "machine" | "node");
+    let has_seeds = !matches!(target, "clients" | "limits" | "machine" | "session");
+    assert!(regressions > 0 || !has_regressions, "no regressions");
+    assert!(seeds > 0 || !has_seeds, "no seeds");
+    let inputs = regressions + seeds + replay_archive(check, target);
     assert!(inputs >= floor, "{inputs} inputs of {target}");
     println!("{inputs} inputs");
 }

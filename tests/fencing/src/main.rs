@@ -1,7 +1,7 @@
 //! A holder that is paused past its lease, and a database that refuses its write.
 //!
 //! Ann reads a balance under a lock and is paused. Her lease ends, Bob gets the lock, reads the same balance and writes
-//! a new one. Ann goes on where she was, and writes what she makes of the balance that she had read. Five lock nodes and
+//! a new one. Ann wakes up, and writes a balance that she has computed from the old one. Five lock nodes and
 //! the database are in this process; no server is needed:
 //!
 //! ```text
@@ -47,7 +47,7 @@ fn main() -> Outcome<()> {
     let (to_ann, from_bob) = mpsc::channel();
     let (nodes, path) = (nodes.as_slice(), path.as_path());
     thread::scope(|scope| {
-        // Each owns its ends of the channels: when one of them fails, the other one hears of it.
+        // Each thread owns its ends of the channels. If it fails, they close, and the other thread stops waiting.
         let threads = [
             scope.spawn(move || ann(nodes, path, fenced, &to_bob, &from_bob)),
             scope.spawn(move || bob(nodes, path, (fenced, early), &to_ann, &from_ann)),

@@ -1,4 +1,4 @@
-//! The example, and what happens where the database compares nothing.
+//! Runs the example, with and without the comparison of tokens in the database.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::process::Command;

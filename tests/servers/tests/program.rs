@@ -18,6 +18,7 @@ use std::time::{Instant, SystemTime};
 use quorlock_driver::{Builder, Client, Guard, RestartCheck};
 use quorlock_tests::connection::keys;
 use quorlock_tests::deployment::deployed;
+use quorlock_tests::safety::assert_safe;
 use quorlock_tests::servers::{Fleet, Server};
 use quorlock_tests::skew::Skew;
 use quorlock_tests::turn;
@@ -308,7 +309,7 @@ fn a_lock_goes_from_one_process_to_another_while_both_are_killed() {
         });
         let told = workers.map(|worker| worker.join().unwrap());
         let winners = told.iter().filter(|told| told.contains("adopted")).count();
-        assert!(winners <= 1, "two workers have adopted one ticket");
+        assert_safe(winners <= 1, "two workers have adopted one ticket");
         adopted += winners;
     }
     println!("{tickets} of {MESSAGES} messages were sent, and {adopted} locks adopted");

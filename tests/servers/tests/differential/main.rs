@@ -142,7 +142,11 @@ fn broken_requests_are_refused_the_same(plain: &Options) {
 
 /// Random numbers from `QUORLOCK_SEED`, or from a new seed, which is printed.
 fn rng() -> Rng {
-    let seed = number("QUORLOCK_SEED").unwrap_or_else(|| fastrand::u64(..1 << 32));
+    // nextest repeats a failed test: with another seed, the second try would hide a rare difference
+    let run = env::var("NEXTEST_RUN_ID").unwrap_or_default();
+    let of_run = run.get(..8).and_then(|it| u64::from_str_radix(it, 16).ok());
+    let seed = number("QUORLOCK_SEED").or(of_run);
+    let seed = seed.unwrap_or_else(|| fastrand::u64(..1 << 32));
     println!("QUORLOCK_SEED={seed}");
     Rng::with_seed(seed)
 }

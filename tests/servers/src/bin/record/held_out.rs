@@ -82,9 +82,13 @@ fn lock(random: &mut Rng) -> Vec<String> {
     let (key, owner) = (format!("lock:{name}"), format!("owner-{owner:02}"));
     let ttl = random.u32(1_000..30_000);
     words(&match random.u8(0..12) {
-        0 | 1 => format!("EVALSHA {} 1 {key} {owner} {ttl}", script::ACQUIRE.sha),
+        // the three spaces enclose two empty arguments: no armed key, and no token
+        0 | 1 => format!(
+            "EVALSHA {} 1 {key} {owner} {ttl} 0   0 counter",
+            script::ACQUIRE.sha
+        ),
         2 => format!("EVALSHA {} 1 {key} {owner} {ttl}", script::EXTEND.sha),
-        3 | 4 => format!("EVALSHA {} 1 {key} {owner}", script::RELEASE.sha),
+        3 | 4 => format!("EVALSHA {} 1 {key} {owner} free", script::RELEASE.sha),
         5..8 => format!("SET {key} {owner} NX PX {ttl}"),
         8 => format!("GET {key}"),
         9 => format!("PTTL {key}"),
