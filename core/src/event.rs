@@ -498,6 +498,10 @@ mod tests {
             ([free(), silent()], Holder::Free),
             ([silent(), silent()], Holder::Unknown),
             ([Ok(stored("a", 1)), silent()], Holder::Unknown),
+            (
+                [Ok(stored("a", 1)), Ok(stored("a", 1))],
+                Holder::Blocked(Some(Duration::from_secs(1))),
+            ),
         ] {
             let answers = [free(), free()].into_iter().chain(others);
             let found = Inspected {

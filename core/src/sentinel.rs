@@ -347,7 +347,11 @@ mod tests {
         assert_eq!(receive(&mut sentinel, &ours), at(7003));
         let again = message("orders 127.0.0.1 7003 127.0.0.1 7004");
         let both = [ours, again].concat();
-        assert_eq!(receive(&mut sentinel, &both), at(7004), "as said last");
+        assert_eq!(
+            receive(&mut sentinel, &both),
+            at(7004),
+            "the last message counts"
+        );
         for (name, expected) in [("invoices", Ok(None)), ("orders", at(7005))] {
             let text = alloc::format!("slave r 127.0.0.1 7005 @ {name} 127.0.0.1 7004");
             let promoted = message(&text).replace("14\r\n+switch-master", "15\r\n+promoted-slave");

@@ -530,7 +530,7 @@ mod tests {
         unsafe { quorlock_disconnected(&mut client, 0, 0, null()) };
         // SAFETY: no names, and 24 bytes
         assert!(unsafe { quorlock_new(null(), 0, Some(&RANDOM), 0) }.is_none());
-        // SAFETY: no names are read if they are too many, as after a cast of -1
+        // SAFETY: the function reads no names if the count is too high, for example -1 as `size_t`
         assert!(unsafe { quorlock_new(null(), usize::MAX, Some(&RANDOM), 0) }.is_none());
     }
 
@@ -556,7 +556,7 @@ mod tests {
         assert_eq!(lock, NONE);
     }
 
-    /// A job that skips its run if the lock is held must not skip it without a word during an outage.
+    /// A job skips its run if the lock is held. It must not mistake an outage for that, and skip silently.
     #[test]
     fn a_failed_request_says_whether_the_lock_is_held_or_the_nodes_are_silent() {
         let (mut client, mut sockets) = (client(), Sockets::new(1));

@@ -460,13 +460,13 @@ mod tests {
     }
 
     #[test]
-    fn as_long_as_one_is_silent_there_is_hope() {
+    fn connecting_goes_on_while_an_address_is_silent() {
         let (done, at) = dial(&["10.0.0.1:0", "10.0.0.2:1"]);
         assert_eq!(done, None);
         assert_eq!(at[..2], tried(&[("10.0.0.1:0", 0), ("10.0.0.2:1", 250)]));
     }
 
-    /// The kernel would repeat its first packet only after 3 s, and the holder of a default lease can't wait that long.
+    /// The kernel may repeat its packet only after 1, 3 and 7 s, and the holder of a default lease can't wait that long.
     #[test]
     fn an_unanswered_attempt_is_repeated_twice_a_second() {
         let (done, at) = dial(&["10.0.0.1:4"]);
@@ -481,7 +481,7 @@ mod tests {
         assert_eq!(times.collect::<Vec<_>>(), [0, 750, 1_250]);
     }
 
-    /// On a busy machine, the connect or the first write notices it, and not the read.
+    /// On a busy machine, the connect or the first write fails before the read can notice the hang-up.
     #[test]
     fn a_sentinel_that_hangs_up_early_is_reported_like_one_that_hangs_up_later() {
         for (at, has_hung_up) in [

@@ -573,7 +573,7 @@ mod tests {
         let words: &[u8] = b"-ERR max number of clients reached\r\n";
         let mut connection = connection(Script {
             reads: [Ok(words)].into(),
-            writes: [Ok(3), Err(io::ErrorKind::BrokenPipe.into())].into(),
+            writes: [Ok(3), Err(io::ErrorKind::BrokenPipe.into()), Ok(4)].into(),
         });
         assert!(send(&mut connection));
         assert_eq!(connection.output, b"uest"[..]);
@@ -583,7 +583,7 @@ mod tests {
         assert_eq!(news.failed.as_deref(), Some("broken pipe"));
         assert!(
             !send(&mut connection),
-            "nothing is written to what is broken"
+            "the connection wrote to a broken socket"
         );
     }
 
@@ -680,7 +680,10 @@ mod tests {
             .probes
             .push_back(Box::pin(core::future::pending()));
         assert!(receive(&mut connection).failed.is_some());
-        assert!(connection.probes.is_empty(), "its socket is still open");
+        assert!(
+            connection.probes.is_empty(),
+            "the socket of the probe is still open"
+        );
     }
 
     #[test]
@@ -703,7 +706,18 @@ mod tests {
         let mut cx = Context::from_waker(Waker::noop());
         connection.receive(&mut cx, &mut [0; 100], Instant::now());
         assert_eq!(connection.input, b"+half"[..]);
+        connection.news = TransportEvents {
+            credentials: Some(Credentials {
+                username: None,
+                password: "old".to_owned(),
+            }),
+            connected: true,
+            probed: true,
+            failed: Some("old".to_owned()),
+            ..TransportEvents::default()
+        };
         connection.disconnect();
+        assert!(matches!(connection.state, SocketState::Down));
         assert!(connection.input.is_empty() && connection.output.is_empty());
         let news = receive(&mut connection);
         assert!(connection.input.is_empty() && news.failed.is_none());

@@ -664,7 +664,7 @@ mod tests {
                 "/a,b c,/d",
             ),
             ("unix:///a%20b?db=7", Address::Unix("/a b".into()), "/a b/7"),
-            // with white space, as people paste them
+            // short forms, as people type or paste them
             (
                 "localhost",
                 tcp_address("localhost", 6379),
@@ -969,7 +969,7 @@ mod tests {
         };
         assert_eq!(*node.target(), Target::Watched(Arc::new(sentinels)));
         assert_eq!(node.name(), "orders@a:26379");
-        // such as a variable that is not set
+        // empty values, as from variables that are not set
         let unset: NodeUrl = "redis+sentinel://a/orders?sentinel_user=&sentinel_password="
             .parse()
             .unwrap();
@@ -1037,7 +1037,7 @@ mod tests {
         }
     }
 
-    /// Each of these was read as one node without TLS, or with the other URLs in its password.
+    /// The parser must not read these as one node without TLS, or as one node with the other URLs in its password.
     #[test]
     fn a_url_never_becomes_a_user_name_or_a_password() {
         for (text, words) in [

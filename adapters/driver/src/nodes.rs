@@ -172,6 +172,9 @@ mod tests {
     #[test]
     fn sets_are_equal_by_their_names() {
         assert_eq!(names(&[0, 1]), names(&[1, 0]));
+        let other = NodeNames::new(NodeSet::first(1), &Arc::new(vec!["b:2".to_owned()]));
+        assert_eq!(other, names(&[1]));
+        assert_ne!(other, names(&[0]));
         assert_ne!(names(&[0, 1]), names(&[0]));
         assert_ne!(names(&[0, 1]), names(&[0, 2]));
     }

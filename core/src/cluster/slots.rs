@@ -193,14 +193,14 @@ mod tests {
     }
 
     #[test]
-    fn the_word_that_came_last_counts() {
+    fn the_last_assignment_of_a_slot_counts() {
         let mut map = SlotMap::new();
         assert_eq!((map.primary(slot(0)), map.nodes()), (None, NodeSet::EMPTY));
         map.assign(slot(0), slot(8_000), node(0));
         // overlaps, and leaves a hole
         map.assign(slot(7_000), slot(16_381), node(5));
         map.assign(slot(16_383), slot(16_383), node(63));
-        // the wrong way round: nothing
+        // a reversed range assigns nothing
         map.assign(slot(9), slot(3), node(1));
         for (number, primary) in [
             (0, Some(0)),

@@ -113,7 +113,7 @@ mod tests {
 
     use super::*;
 
-    /// What is read from an answer, one word a range.
+    /// Reads a reply, and returns each range as `first-last=primary`.
     fn words(reply: &str) -> Vec<String> {
         let mut decoder = Decoder::new(DecodeLimits::DEFAULT);
         let reply = reply.replace(' ', "\r\n") + "\r\n";
@@ -124,7 +124,8 @@ mod tests {
             let primary = it.primary.as_ref().map(|it| format!("{it}"));
             format!("{first}-{last}={}", primary.unwrap_or_default())
         };
-        reply.unwrap_or_default().ranges.iter().map(word).collect()
+        let words = reply.map(|it| it.ranges.iter().map(word).collect());
+        words.unwrap_or_else(|| alloc::vec!["no map".into()])
     }
 
     #[test]
@@ -162,6 +163,9 @@ mod tests {
     fn a_host_name_has_at_most_255_bytes() {
         let reply = format!("*1 *3 :5 :5 *3 $256 {} :9 $2 id", "h".repeat(256));
         assert_eq!(words(&reply), ["5-5="]);
+        let host = "h".repeat(255);
+        let reply = format!("*1 *3 :5 :5 *3 $255 {host} :9 $2 id");
+        assert_eq!(words(&reply), [format!("5-5={host}:9")]);
     }
 
     #[test]
@@ -191,7 +195,7 @@ mod tests {
             "*1 *3 :0 :5 $1 a",
             "*2 *3 :0 :5 *3 $1 a :1 $2 id *0",
         ] {
-            assert_eq!(words(reply), [""; 0], "{reply}");
+            assert_eq!(words(reply), ["no map"], "{reply}");
         }
     }
 

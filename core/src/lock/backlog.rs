@@ -163,7 +163,7 @@ mod tests {
         assert!(!renewals.have_capacity(group, BASE_RENEWAL_LIMIT * LOCKS_PER_RENEWAL));
         assert!(
             renewals.have_capacity(group, (BASE_RENEWAL_LIMIT + 1) * LOCKS_PER_RENEWAL),
-            "more locks"
+            "more locks raise the limit"
         );
         renewals.answered(node(1));
         assert!(renewals.have_capacity(group, 1), "node 0 alone is full");

@@ -677,7 +677,7 @@ mod tests {
         let verified = Some(Verdict::Verified);
         let expired = Some(Verdict::ExpiredEarlier);
         let table = [
-            // the answers, at once, at the time of the report
+            // the answers, the verdict at once, and the verdict when the report is due
             (".", None, unverified),
             ("r", verified, verified),
             ("g", expired, expired),

@@ -463,7 +463,10 @@ mod tests {
         assert!(!retarget(&mut round, one), "it has been asked again");
         let mut refused = round;
         refused.count(one, Vote::TokenTooLow);
-        assert!(refused.may_hold().contains(one), "our first token");
+        assert!(
+            refused.may_hold().contains(one),
+            "the node may have granted our first request"
+        );
         round.count(one, Vote::Granted);
         assert_eq!(round.decision(), Decision::Won);
     }

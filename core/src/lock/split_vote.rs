@@ -295,7 +295,7 @@ mod tests {
     fn steps_from_a_table() {
         use SplitStep::{KeepGrants, ReleaseGrants, Wait};
         let table = [
-            // it has won, whatever the other nodes answer
+            // the client has won, whatever the other nodes answer
             ("ggr", None),
             ("rgg", None),
             // a holder has a quorum
@@ -304,7 +304,7 @@ mod tests {
             // the third node decides
             ("gr.", Some(Wait)),
             ("rg.", Some(Wait)),
-            // it is silent: the winner of the tie-break goes on
+            // a node is late or has failed: the winner of the tie-break goes on
             ("grl", Some(KeepGrants)),
             ("rgl", Some(ReleaseGrants)),
             ("lgr", Some(KeepGrants)),
@@ -370,6 +370,9 @@ mod tests {
                 let steps = [0, 1, 2].map(|client| step(&view(client)));
                 let count = |wanted| steps.iter().filter(|step| **step == wanted).count();
                 let (won, keep) = (count(None), count(Some(SplitStep::KeepGrants)));
+                let has_quorum = |votes: String| 2 * votes.matches('g').count() > votes.len();
+                let winners = (0..3).map(view).map(has_quorum).filter(|it| *it).count();
+                assert_eq!(won, winners, "{split} of {nodes}: {steps:?}");
                 assert!(
                     keep <= 1 && won + keep >= 1,
                     "{split} of {nodes}: {steps:?}"

@@ -307,13 +307,13 @@ mod tests {
         let queue = queues.find_or_add(&mut Table::default(), &Bytes::from_static(b"key"));
         let mut locks = Slab::default();
         let [a, b, c] = ['a', 'b', 'c'].map(|name| locks.insert(|_| name));
-        queues.push(queue, b);
-        let second = queues.push(queue, a);
         queues.push(queue, c);
+        let second = queues.push(queue, a);
+        queues.push(queue, b);
         let order = queues.get_mut(queue).map(|queue| {
             queue.remove(second);
             [(); 3].map(|()| queue.advance(&mut Table::default()))
         });
-        assert_eq!(order, Some([Some(b), Some(c), None]));
+        assert_eq!(order, Some([Some(c), Some(b), None]));
     }
 }

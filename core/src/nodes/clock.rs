@@ -159,7 +159,7 @@ mod tests {
         let error = EPOCH + 20_000_000 - clock.at_least(now);
         assert!(
             error < 250_000,
-            "{error} us behind: the first bounds and the drift since"
+            "{error} us behind: more than the first bounds and the drift allow"
         );
     }
 

@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn info_are_read_from_info() {
+    fn the_run_id_the_uptime_and_the_clock_are_read_from_info() {
         let info = b"# Server\r\nredis_version:7.0.15\r\n\
             run_id:0123456789012345678901234567890123456789\r\n\
             server_time_usec:1700000000000123\r\nuptime_in_seconds:12\r\n";

@@ -492,7 +492,7 @@ mod tests {
     #[test]
     fn descendants_are_found_in_both_ways_and_killed() {
         // takes a name that is not UTF-8, and prints the id of its child
-        let script = r"printf '\303' > /proc/$$/comm; sleep 60 & echo $!; wait";
+        let script = r"printf '\303' > /proc/$$/comm; (sleep 60; echo alive) & echo $!; wait";
         let mut shell = Command::new("sh")
             .args(["-c", script])
             .stdout(Stdio::piped())
@@ -515,11 +515,12 @@ mod tests {
                 assert!(children(getpid()).contains(&expected[0]));
             }
         });
-        // a low priority would delay their end on a busy machine
+        // the kill must not lower the priority: that would delay the end of a process on a busy machine
         let priority = || getpriority_process(Some(expected[0])).unwrap();
         let before = priority();
         kill_all(descendants(), None);
         assert_eq!(priority(), before);
-        shell.wait().unwrap();
+        assert_eq!(shell.wait().unwrap().code(), None, "the shell survived");
+        assert_eq!(output.read_line(&mut line).unwrap(), 0, "the step survived");
     }
 }

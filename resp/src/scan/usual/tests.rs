@@ -141,6 +141,8 @@ fn doubles_of_five_characters_at_most() {
         ",1e3\r\n",
         ",-1.5\r\n",
         ",1.5x\r\n",
+        ",123456\r\n",
+        ",1.2345\r\n",
     ] {
         assert_eq!(alone(double, other), None, "{other:?}");
     }
