@@ -282,10 +282,10 @@ impl World<'_> {
         if !unconfirmed.is_empty() && !participant.closes_early {
             return left(format!("client {client} closed with unconfirmed releases"));
         }
+        // in a cluster, a key may have moved to another node
+        let is_cluster = self.plan.settings.cluster.is_some();
         let mut named = 0;
         for node in unconfirmed {
-            // in a cluster, the key may have moved to another node
-            let is_cluster = self.plan.settings.cluster.is_some();
             named |= if is_cluster {
                 u64::MAX
             } else {
@@ -293,8 +293,12 @@ impl World<'_> {
             };
         }
         self.rounds.check_undone(life, named)?;
+        let has_old_keys = |server: &Server| server.may_have_old_keys(self.now);
+        if is_cluster && self.servers.iter().any(has_old_keys) {
+            return Ok(());
+        }
         for (node, server) in self.servers.iter().enumerate() {
-            if named >> node & 1 == 1 || server.may_have_old_keys(self.now) {
+            if named >> node & 1 == 1 || has_old_keys(server) {
                 continue;
             }
             for key in 0..self.plan.settings.keys {

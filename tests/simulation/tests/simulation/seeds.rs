@@ -109,13 +109,11 @@ fn i18_queues_of_waiters_change_nothing_but_the_order() {
     ];
     assert_seen(&seen, 1);
     // If nodes lose a key, a waiter that has won keeps its grants by handovers. So this check needs runs without faults. It also
-    // needs runs without slow messages, after which a key that has expired can look deleted.
+    // needs equal delays: otherwise a key that has expired on some nodes can look deleted.
     let calm = sweep(seeds(500_000, SEEDS / 2), |seed| {
         let mut plan = Profile::Fair.plan(seed);
         plan.faults.clear();
-        if let Network::Varying(weather) = &mut plan.network {
-            weather.slow_one_in = 0;
-        }
+        plan.network = Network::fixed(Duration::from_millis(1));
         plan
     });
     assert_seen(&[("refused behind a waiter", calm.behind)], 1);
