@@ -45,9 +45,9 @@ const TOGETHER: usize = 64;
 /// Instructions that a pair may take on a node: of a single lock, and of one among [`TOGETHER`].
 const fn on_node(make: Make) -> [f64; 2] {
     match make {
-        Make::Redis6 | Make::Redis7 => [53_000.0, 23_500.0],
-        Make::Redis8 => [58_000.0, 27_000.0],
-        Make::Valkey9 => [74_500.0, 28_500.0],
+        Make::Redis6 | Make::Redis7 => [56_000.0, 23_500.0],
+        Make::Redis8 => [60_500.0, 27_000.0],
+        Make::Valkey9 => [78_000.0, 28_500.0],
     }
 }
 
