@@ -155,15 +155,10 @@ impl Rounds {
     pub(super) fn check_released(
         &mut self,
         owner: OwnerName,
-        mut nodes: impl Iterator<Item = usize>,
+        nodes: impl Iterator<Item = usize>,
     ) -> Checked {
         let released = self.of(owner).released;
-        match nodes.find(|node| released >> node & 1 == 0) {
-            None => Ok(()),
-            Some(node) => Err(Invariant::TrueVerdicts.broken(format!(
-                "node {node} counts as released, but it has not executed the release"
-            ))),
-        }
+        check_among(nodes, released, "it has not executed the release")
     }
 
     /// A node has deleted all keys of these owners. Call this before [`executed`](Self::executed).
@@ -179,15 +174,9 @@ impl Rounds {
     pub(super) fn check_deleted(
         &mut self,
         owner: OwnerName,
-        mut nodes: impl Iterator<Item = usize>,
+        nodes: impl Iterator<Item = usize>,
     ) -> Checked {
-        let deleted = self.of(owner).deleted;
-        match nodes.find(|node| deleted >> node & 1 == 0) {
-            None => Ok(()),
-            Some(node) => Err(Invariant::TrueVerdicts.broken(format!(
-                "node {node} counts as released, but it did not have the key"
-            ))),
-        }
+        check_among(nodes, self.of(owner).deleted, "it did not have the key")
     }
 
     /// Checks that no quorum had the keys of a lock that is reported as expired. Not checked in a cluster, where keys move.
@@ -286,6 +275,15 @@ impl Rounds {
             ))),
         }
     }
+}
+
+/// Checks that each of the `nodes`, which a client counts as released, has its bit in `mask`.
+fn check_among(mut nodes: impl Iterator<Item = usize>, mask: u64, otherwise: &str) -> Checked {
+    let Some(node) = nodes.find(|node| mask >> node & 1 == 0) else {
+        return Ok(());
+    };
+    let what = format!("node {node} counts as released, but {otherwise}");
+    Err(Invariant::TrueVerdicts.broken(what))
 }
 
 #[cfg(test)]
