@@ -156,10 +156,10 @@ fn a_chain_of_short_steps_is_dead_in_time_while_a_debugger_holds_the_keeper() {
 
     let _turn = turn::take();
     let (fleet, marks) = (Fleet::start(1), Marks::new());
-    // a chain that survives ends when the test removes this file
-    let step = "echo > alive; setsid sh step &";
+    // the chain must outlast the lease even on a fast machine, but must end if the test is killed
+    let step = "echo > alive; [ $1 -lt 100000 ] || exit; setsid sh step $(($1 + 1)) &";
     std::fs::write(marks.path("step"), step).unwrap();
-    let script = "sh step; echo $PPID > part; mv part pid";
+    let script = "sh step 0; echo $PPID > part; mv part pid";
     let (running, keeper) = start(&fleet, &marks, "4s", "0s", script);
     let keeper = nix::unistd::Pid::from_raw(keeper.as_raw_pid());
     if let Err(error) = ptrace::seize(keeper, ptrace::Options::empty()) {
