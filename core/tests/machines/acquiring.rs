@@ -226,7 +226,7 @@ fn noscript_after_the_round_does_not_send_the_acquire_behind_its_release() {
 fn a_wait_ends_when_a_quorum_can_be_free() {
     let mut world = World::new(3);
     world.acquire(Wait::Forever);
-    // after so many rounds, the usual pause is 100 to 200 ms
+    // after ten lost rounds, the waiter would normally pause for 100 to 200 ms
     for _ in 0..10 {
         let command = next_acquire(&mut world);
         for (index, left) in [50, 20, 50].into_iter().enumerate() {

@@ -9,8 +9,8 @@ use quorlock_core::event::{AcquireFailure, LeaseLostCause};
 use quorlock_core::{AcquireRequest, Event, LockId, NodeId, Problem, Ttl, Wait};
 
 use crate::support::told::{
-    CHANNEL, LEFT, asks_by, await_next_poll, connect, free, pass, refuse, waiting, waiting_in,
-    world, world_of,
+    CHANNEL, LEFT, asks_by, await_next_poll, connect, free, refuse, waiting, waiting_in, world,
+    world_of,
 };
 use crate::support::{
     Command, Said, TTL, VALIDITY, World, acquired, at, both, config, failed, failure, held, millis,
@@ -55,7 +55,7 @@ fn woken_when_a_quorum_can_be_free() {
 fn granted_at(mut world: World, freed_at: u64, thawed_at: u64) -> Option<u64> {
     world.acquire(Wait::Forever);
     (0..1_000).find(|now| {
-        pass(&mut world, *now);
+        world.run_to(*now);
         if *now == 40 {
             world
                 .set
@@ -226,7 +226,7 @@ fn pauses_after_releases(round: u64, left: u64) -> impl FnMut(&[usize]) -> u64 {
     move |reporting| {
         let command = world.last.clone().unwrap();
         now += round;
-        pass(&mut world, now);
+        world.run_to(now);
         world.answer_all(&command, &held(left));
         for index in reporting {
             free(&mut world, *index);
@@ -742,7 +742,7 @@ fn a_refused_subscription_is_tried_again_after_a_while() {
         let (mut rounds, mut listens) = (0, 0);
         while world.now < at(20_000) {
             let Some(command) = world.next_command() else {
-                pass(&mut world, 20_000);
+                world.run_to(20_000);
                 continue;
             };
             if command.operation() == Operation::Subscribe {
@@ -816,9 +816,9 @@ fn a_subscription_outlasts_its_waiter_for_a_while() {
     refuse(&mut world, &command);
     world.no_command();
     world.set.cancel(world.now, lock);
-    pass(&mut world, 9_999);
+    world.run_to(9_999);
     world.no_command();
-    pass(&mut world, 10_000);
+    world.run_to(10_000);
     world.next_command();
     let last = world.last.clone().unwrap();
     assert_eq!(
@@ -841,7 +841,7 @@ fn a_subscription_lasts_while_a_waiter_is_queued_behind_the_holder() {
     world.answer(0, &command, Said::Done);
     acquired(world.event());
     world.acquire(Wait::Forever);
-    pass(&mut world, 300);
+    world.run_to(300);
     world.no_command();
 }
 
@@ -871,7 +871,7 @@ fn unused_subscriptions_leave_room_for_new_waiters() {
     let mut world = World::unconnected(&config);
     connect(&mut world, 0);
     for number in 0..200 {
-        pass(&mut world, number * 100);
+        world.run_to(number * 100);
         while world.next_command().is_some() {}
         let lock = world.acquire_key(format!("key-{number}").leak(), Wait::Forever);
         let command = world.command(Operation::Acquire);
@@ -942,7 +942,7 @@ fn run(places: [usize; 3], order: &[usize]) {
         }
         match world.next_command() {
             Some(command) => world.answer_all(&command, &Said::Done),
-            None => pass(&mut world, 20),
+            None => world.run_to(20),
         }
     }
     panic!("a wake-up was lost: {places:?} {order:?}");

@@ -150,7 +150,7 @@ proptest! {
             values.extend(value.as_items().into_iter().flatten());
         }
         let mut twice = BytesMut::new();
-        encode::value(&mut twice, frame(&once).value(), Protocol::Resp2);
+        encode::value(&mut twice, written.value(), Protocol::Resp2);
         prop_assert_eq!(once, twice);
     }
 

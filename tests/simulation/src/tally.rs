@@ -229,8 +229,8 @@ pub struct Required {
 }
 
 impl Required {
-    /// The counts that a sweep must reach if all protections are on: one event of each kind for every ten seeds. The usual counts
-    /// are several times as high.
+    /// The lowest counts for a sweep with all protections on. Each kind of event must happen at least once in ten seeds, on
+    /// average. Usual sweeps have several times as many.
     #[must_use]
     pub fn of(profile: Profile, tally: &Tally, seeds: u64) -> Vec<Self> {
         let always = [

@@ -83,14 +83,6 @@ fn refuse_for(world: &mut World, command: &Command, left: u64) {
     world.put_back(later);
 }
 
-/// Lets time pass, including timers that are already due.
-pub(crate) fn pass(world: &mut World, millis: u64) {
-    world.set.handle_timeout(world.now);
-    if world.set.poll_timeout() != Some(world.now) {
-        world.run_to(millis);
-    }
-}
-
 /// Whether the waiter asks again by `millis`. Skips the releases of lost rounds, and panics at any other command.
 #[track_caller]
 pub(crate) fn asks_by(world: &mut World, millis: u64) -> bool {
