@@ -79,6 +79,8 @@ impl World<'_> {
                     );
                     self.later(client, lock, after, Step::Extend);
                 }
+                let owner = wanted.grant.expect("a lock that was granted").owner;
+                self.rounds.allow_lease(OwnerName::of(owner), lease);
                 let participant = &mut self.clients[client];
                 let now = participant.clock.read(self.now);
                 let lease = Ttl::from_millis(ttl(lease));

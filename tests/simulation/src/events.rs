@@ -152,7 +152,7 @@ impl World<'_> {
             token: acquired.token,
         });
         let operation = wanted.operation;
-        self.rounds.check_lease(owner, operation.ttl)?;
+        self.rounds.check_terms(owner, &operation)?;
         if let Some(ticket) = operation.adopts {
             self.tally.adopted += 1;
             self.rounds.check_adoption(OwnerName::of(ticket.owner))?;

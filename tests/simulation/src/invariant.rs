@@ -20,8 +20,8 @@ pub enum Invariant {
     Progress,
     /// I7: the verdict on a release is true on the nodes.
     TrueVerdicts,
-    /// I8: a round asks for the lease that the application wants, and a key expires within the lease of its last renewal. The
-    /// expiry is not checked on a node whose clock has jumped.
+    /// I8: a round asks for the lease that the application wants, and no renewal or repair asks for a longer one. A key expires
+    /// within the lease of its last renewal; that is not checked on a node whose clock has jumped.
     DeadHoldersFree,
     /// I9: a client that has handled its timeout does not ask for another timeout at the same time. Not checked for busy
     /// clients, or with a low limit for commands in flight.
@@ -38,7 +38,7 @@ pub enum Invariant {
     ForgettersSilent,
     /// I16: a grant counts only for the round that asked for it.
     OwnRoundOnly,
-    /// I17: a node grants and renews all keys of a lock or none, and a release deletes all of them.
+    /// I17: a client asks for all keys of a lock. A node grants and renews all of them or none, and a release deletes all of them.
     AllOrNone,
     /// A client sends at most one acquire and one release of a round to a node at a time.
     OneInFlight,

@@ -136,6 +136,7 @@ impl World<'_> {
         unread.extend_from_slice(&bytes);
         let requests = wire::requests(&mut self.decoder, unread);
         for request in &requests {
+            self.rounds.check_request(request)?;
             self.rounds.sent(node, request);
         }
         let checked = self.connections[connection].check_single(&requests);

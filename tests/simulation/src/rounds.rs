@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 
 use quorlock_core::{Instant, RestartCheck};
 
+use super::clock::ttl;
 use super::invariant::{Checked, Invariant};
+use super::plan::{Operation, mix};
 use super::wire::{Ask, OwnerName, Request};
 
 /// One round. Each bit stands for a node.
@@ -28,8 +30,41 @@ struct Round {
     /// Its client has left the lock to another one, so its key may stay.
     is_detached: bool,
     is_adopted: bool,
-    /// The lease in its last acquire, in milliseconds.
+    /// What its last acquire has asked for.
+    asked: Terms,
+    /// What the application wants, from the grant on. The lease is the longest one that it has asked for.
+    wanted: Option<Terms>,
+}
+
+/// A checksum of the keys of a lock, and its lease in milliseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Terms {
+    keys: u64,
     lease_ms: i64,
+}
+
+impl Terms {
+    fn new(keys: impl Iterator<Item = usize>, lease_ms: i64) -> Self {
+        let keys = keys.fold(0, |sum, key| sum ^ mix(key as u64));
+        Self { keys, lease_ms }
+    }
+
+    fn of(request: &Request) -> Self {
+        Self::new(request.locks().map(|(key, _)| key), request.lease_ms)
+    }
+
+    /// Checks that a client asks the nodes for the keys that the application wants, and for no longer lease.
+    fn check(self, wanted: Self) -> Checked {
+        if self.keys != wanted.keys {
+            Err(Invariant::AllOrNone.broken("a client asks for other keys than its application"))
+        } else if self.lease_ms > wanted.lease_ms {
+            let (one, other) = (self.lease_ms, wanted.lease_ms);
+            let what = format!("a client confuses leases of {one} and {other} ms");
+            Err(Invariant::DeadHoldersFree.broken(what))
+        } else {
+            Ok(())
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -65,7 +100,7 @@ impl Rounds {
             return;
         };
         if matches!(request.ask, Ask::Acquire { .. } | Ask::HandOver) {
-            self.of(owner).lease_ms = request.lease_ms;
+            self.of(owner).asked = Terms::of(request);
         }
         let given_back = if self.clustered { u64::MAX } else { 1 << node };
         match request.ask {
@@ -228,14 +263,29 @@ impl Rounds {
         self.of(owner).overtaken
     }
 
-    /// Checks that the round of this owner has asked the nodes for the lease that the application wants.
-    pub(super) fn check_lease(&mut self, owner: OwnerName, wanted: Duration) -> Checked {
-        let asked = self.of(owner).lease_ms;
-        if u128::from(asked.unsigned_abs()) == wanted.as_millis() {
-            return Ok(());
+    /// Checks that a round which has won has asked the nodes for the keys and the lease of its operation.
+    pub(super) fn check_terms(&mut self, owner: OwnerName, operation: &Operation) -> Checked {
+        let wanted = Terms::new(operation.keys(), ttl(operation.ttl).into());
+        let round = self.of(owner);
+        round.wanted = Some(wanted);
+        round.asked.check(wanted)?;
+        // the lease must not be shorter either
+        wanted.check(round.asked)
+    }
+
+    /// The application asks for a renewal with this lease.
+    pub(super) fn allow_lease(&mut self, owner: OwnerName, lease: Duration) {
+        if let Some(wanted) = &mut self.of(owner).wanted {
+            wanted.lease_ms = wanted.lease_ms.max(ttl(lease).into());
         }
-        let what = format!("a client asked for a lease of {asked} ms instead of {wanted:?}");
-        Err(Invariant::DeadHoldersFree.broken(what))
+    }
+
+    /// Checks a renewal or a repair that a holder sends.
+    pub(super) fn check_request(&mut self, request: &Request) -> Checked {
+        let is_for_lease = matches!(request.ask, Ask::Acquire { .. } | Ask::Extend);
+        let lock = request.lock.filter(|_| is_for_lease);
+        let wanted = lock.and_then(|(_, owner)| self.of(owner).wanted);
+        wanted.map_or(Ok(()), |wanted| Terms::of(request).check(wanted))
     }
 
     /// A client has detached the lock of this owner.
@@ -373,6 +423,25 @@ mod tests {
             let checked = rounds.check_released(OWNER, [3, node].into_iter());
             assert_eq!(broken(checked), seen.then_some(Invariant::TrueVerdicts));
         }
+    }
+
+    #[test]
+    fn i08_i17_a_renewal_on_other_terms_is_seen() {
+        let mut operation = Operation::new(0, Duration::ZERO);
+        operation.ttl = Duration::from_millis(100);
+        let mut rounds = Rounds::default();
+        rounds.sent(3, &request(Ask::Acquire { heals: false }));
+        assert_eq!(broken(rounds.check_terms(OWNER, &operation)), None);
+        let mut renewal = request(Ask::Extend);
+        assert_eq!(broken(rounds.check_request(&renewal)), None);
+        renewal.lease_ms += 1;
+        let found = broken(rounds.check_request(&renewal));
+        assert_eq!(found, Some(Invariant::DeadHoldersFree));
+        rounds.allow_lease(OWNER, Duration::from_millis(101));
+        assert_eq!(broken(rounds.check_request(&renewal)), None);
+        renewal.with.push((1, OWNER));
+        let found = broken(rounds.check_request(&renewal));
+        assert_eq!(found, Some(Invariant::AllOrNone));
     }
 
     #[test]
