@@ -106,7 +106,7 @@ impl Participant {
         (client, life): (usize, usize),
         seeds: Vec<Endpoint>,
     ) {
-        let settings = &plan.settings;
+        let settings = plan.settings.of(client);
         let seed = choose(
             plan.seed,
             Subject::Jitter,

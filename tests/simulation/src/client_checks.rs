@@ -62,7 +62,7 @@ impl Beliefs {
                 belief.client, belief.key
             )));
         }
-        tenures.token = belief.token;
+        tenures.token = belief.token.or(tenures.token);
         tenures.count += 1;
         belief.tenure = tenures.count;
         self.held.push(belief);

@@ -40,7 +40,7 @@ impl World<'_> {
             return Ok(());
         }
         check_order(client, event, stage)?;
-        let needed = self.plan.settings.needed(self.servers.len());
+        let needed = self.plan.settings.of(client).needed(self.servers.len());
         let (kind, value) = match event {
             Event::Acquired(it) => {
                 check_quorum(it.granted, needed)?;
@@ -54,7 +54,8 @@ impl World<'_> {
                 let adopts = wanted
                     .as_ref()
                     .is_some_and(|it| it.operation.adopts.is_some());
-                check_failure(it, self.plan.settings.spare(self.servers.len()), adopts)?;
+                let spare = self.plan.settings.of(client).spare(self.servers.len());
+                check_failure(it, spare, adopts)?;
                 if wanted.is_some_and(|wanted| wanted.must) {
                     let what = format!("client {client} did not get a key: {:?}", it.problems);
                     return Err(Invariant::Progress.broken(what));
@@ -134,9 +135,10 @@ impl World<'_> {
             .granted
             .iter()
             .map(|node| participant.peer(node).server);
-        let guarded = self.plan.settings.restart_check;
-        self.rounds.check_grants(owner, granted, guarded)?;
-        if acquired.token.is_none() && self.plan.settings.tokens {
+        let settings = self.plan.settings.of(client);
+        self.rounds
+            .check_grants(owner, granted, settings.restart_check)?;
+        if acquired.token.is_none() && settings.tokens {
             let what = format!("client {client} was granted a lock without a token");
             return Err(Invariant::TokensRise.broken(what));
         }
@@ -234,7 +236,7 @@ impl World<'_> {
                 self.rounds.check_deleted(owner, nodes)?;
                 let was_held = wanted.stage == Stage::Released { lost: false };
                 if was_held && released.verdict == Verdict::ExpiredEarlier {
-                    let needed = self.plan.settings.needed(self.servers.len());
+                    let needed = self.plan.settings.of(client).needed(self.servers.len());
                     self.rounds.check_expired(owner, needed)?;
                 }
             }
@@ -260,7 +262,7 @@ impl World<'_> {
             held && !is_late && !has_released_copy && !server.may_have_old_keys(self.now)
         };
         let facts = Facts {
-            needed: self.plan.settings.needed(self.servers.len()),
+            needed: self.plan.settings.of(client).needed(self.servers.len()),
             holding: self.servers.iter().filter(holds).count(),
             lost: wanted.stage == Stage::Released { lost: true },
             broken: wanted.broken,

@@ -298,7 +298,9 @@ impl World<'_> {
             }
             again.extend(copy.map(|copy| (request, copy)));
         }
-        if !waits && !it.received.is_empty() {
+        // `Server::execute` must see the whole of a `WAITAOF`
+        let takes_parts = !self.plan.settings.replication.is_some_and(|it| it.fsync);
+        if !waits && takes_parts && !it.received.is_empty() {
             let part = it.received.split();
             it.fed += part.len();
             it.server_input.unsplit(part);

@@ -40,7 +40,7 @@ impl Plan {
     }
 }
 
-/// Settings that all clients share, and whether the storage compares tokens.
+/// The settings of the clients, and whether the storage compares tokens.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// The number of keys.
@@ -58,6 +58,8 @@ pub struct Settings {
     pub replication: Option<Replication>,
     /// Locks come with tokens.
     pub tokens: bool,
+    /// The clients that differ from these settings.
+    pub exceptions: Exceptions,
     /// The storage refuses a write if it has seen a higher token.
     pub fenced: bool,
     /// The drift of clocks that clients allow for: parts per million, and a constant in whole milliseconds.
@@ -96,6 +98,12 @@ impl Settings {
         fairness: Fairness::Off,
         replication: None,
         tokens: true,
+        exceptions: Exceptions {
+            all_votes: Members(0),
+            no_queue: Members(0),
+            no_tokens: Members(0),
+            strict: Members(0),
+        },
         fenced: true,
         drift: (10_000, Duration::from_millis(2)),
         max_ttl: Duration::from_secs(1),
@@ -122,7 +130,35 @@ impl Settings {
     };
 }
 
+/// Clients that have another setting than the rest, as during a deployment.
+#[derive(Clone, Copy, Debug)]
+pub struct Exceptions {
+    /// They need the votes of all nodes.
+    pub all_votes: Members,
+    /// They ignore the fair queue.
+    pub no_queue: Members,
+    /// They ask for no tokens.
+    pub no_tokens: Members,
+    /// They use the restart check `strict`. This does not work in a cluster.
+    pub strict: Members,
+}
+
 impl Settings {
+    /// The settings of one client.
+    pub(super) const fn of(mut self, client: usize) -> Self {
+        if self.exceptions.all_votes.contains(client) {
+            self.quorum = Quorum::All;
+        }
+        if self.exceptions.no_queue.contains(client) {
+            self.fairness = Fairness::Off;
+        }
+        self.tokens &= !self.exceptions.no_tokens.contains(client);
+        if self.exceptions.strict.contains(client) {
+            self.restart_check = RestartCheck::Strict;
+        }
+        self
+    }
+
     /// The size of a quorum. This does not call `Quorum::needed`, because the checks must notice a mistake in it.
     pub(super) const fn needed(&self, nodes: usize) -> usize {
         match (self.cluster, self.quorum) {
@@ -324,7 +360,7 @@ impl Fate {
     }
 }
 
-/// A set of clients or nodes: bit i stands for number i.
+/// A set of clients or nodes: bit i stands for the numbers i, i + 64, and so on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Members(pub u64);
 
@@ -346,7 +382,7 @@ impl Members {
     /// Whether the set contains this number.
     #[must_use]
     pub const fn contains(self, number: usize) -> bool {
-        self.0 >> number & 1 == 1
+        self.0 >> (number % 64) & 1 == 1
     }
 }
 

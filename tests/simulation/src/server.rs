@@ -16,7 +16,7 @@ use super::invariant::{Checked, Invariant};
 use super::key_checks::{self, KeyStep, Renewal};
 use super::plan::{Clock, Memory, Plan};
 use super::replication::{Copied, Replica, node_of, run_id_of};
-use super::wire::{self, Ask, OwnerName, Request};
+use super::wire::{self, Ask, Form, OwnerName, Request};
 use super::world::{What, World};
 
 /// The keys of a node some time before a crash.
@@ -215,12 +215,20 @@ impl Server {
         };
         let before = look(self);
         let answered = output.len();
+        // The embedded node has no `WAITAOF`. With disks that take no time, `WAIT` gives the same count.
+        if let Some(rest) = input.strip_prefix(b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n") {
+            *input = BytesMut::from(&[b"*3\r\n$4\r\nWAIT\r\n", rest].concat()[..]);
+        }
         let progress = self.node.handle_input(time, connection, input, output);
         if now < self.evicts_until && output[answered..].ends_with(b":noeviction\r\n\r\n") {
             output.truncate(answered);
             encode::bulk(output, b"maxmemory:1\r\nmaxmemory_policy:allkeys-lru\r\n");
         }
         let code = wire::code(&output[answered..]);
+        if let (Form::Fsync, Some(replicas)) = (request.form, code) {
+            output.truncate(answered);
+            output.extend_from_slice(format!("*2\r\n:1\r\n:{replicas}\r\n").as_bytes());
+        }
         // the handshake expects `NOSCRIPT`
         let is_trial = |refusal: &&str| request.ask == Ask::Other && *refusal == wire::NO_SCRIPT;
         let refusal = wire::refusal(&output[answered..]).filter(|it| !is_trial(it));

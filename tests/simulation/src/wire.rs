@@ -97,6 +97,8 @@ pub(super) enum Ask {
 pub(super) enum Form {
     /// With the digest of a script.
     Digest,
+    /// As `WAITAOF`.
+    Fsync,
     /// Without a script.
     Plain,
     /// With the text of a script, after `NOSCRIPT`.
@@ -181,11 +183,17 @@ fn read(request: Value<'_>, len: usize) -> Request {
     });
     let mut next = || words.next().unwrap_or_default();
     asked.ask = match next() {
-        b"WAIT" => match number(next()) {
-            // the handshake tests whether the user may run this command
-            0 => Ask::Other,
-            replicas => Ask::Wait { replicas },
-        },
+        name @ (b"WAIT" | b"WAITAOF") => {
+            if name == b"WAITAOF" {
+                asked.form = Form::Fsync;
+                next();
+            }
+            match number(next()) {
+                // the handshake tests whether the user may run this command
+                0 => Ask::Other,
+                replicas => Ask::Wait { replicas },
+            }
+        }
         b"ASKING" => Ask::Asking,
         b"CLUSTER" => Ask::Slots,
         b"SSUBSCRIBE" | b"SUBSCRIBE" | b"SUNSUBSCRIBE" | b"UNSUBSCRIBE" => Ask::Listen,

@@ -14,11 +14,16 @@ mod contention;
 mod overload;
 mod roaming;
 mod seeds;
+mod settings;
 mod several;
 
 use core::ops::Range;
 
+use quorlock_simulation::plan::{Fault, FaultKind};
 use quorlock_simulation::{Plan, Profile, Tally, run};
+
+/// Seeds of the main sweep. A debug build is about ten times slower.
+const SEEDS: u64 = if cfg!(debug_assertions) { 24 } else { 400 };
 
 /// Runs the plans of some seeds. Panics if one violates an invariant.
 fn sweep(seeds: Range<u64>, plan: impl Fn(u64) -> Plan) -> Tally {
@@ -54,6 +59,28 @@ fn first_violation(
 /// The plan of a seed with the default profile.
 fn safe(seed: u64) -> Plan {
     Profile::Safe.plan(seed)
+}
+
+/// The node of a fault, if it strikes exactly one.
+const fn node_of(fault: &mut Fault) -> Option<&mut usize> {
+    match &mut fault.kind {
+        FaultKind::ClockJump { node, .. }
+        | FaultKind::Cut { node, .. }
+        | FaultKind::Evict { node, .. }
+        | FaultKind::Failover { node, .. }
+        | FaultKind::Flush { node }
+        | FaultKind::ForgetScripts { node }
+        | FaultKind::Lag { node, .. }
+        | FaultKind::NodePause { node, .. }
+        | FaultKind::Remove { node, .. }
+        | FaultKind::Repeat { node, .. }
+        | FaultKind::Restart { node, .. } => Some(node),
+        FaultKind::ClientClose { .. }
+        | FaultKind::ClientCrash { .. }
+        | FaultKind::ClientPause { .. }
+        | FaultKind::Hold { .. }
+        | FaultKind::MoveSlot { .. } => None,
+    }
 }
 
 /// Panics if the seeds have not covered an event often enough.

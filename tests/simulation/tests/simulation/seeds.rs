@@ -8,10 +8,7 @@ use quorlock_simulation::plan::{Fate, Fault, FaultKind, Finish, Network, Plan};
 use quorlock_simulation::sweep::seeds;
 use quorlock_simulation::{Invariant, Profile, Required, Tally, record, run};
 
-use crate::{assert_seen, first_violation, safe, sweep};
-
-/// Seeds of the main sweep. A debug build is about ten times slower.
-const SEEDS: u64 = if cfg!(debug_assertions) { 24 } else { 400 };
+use crate::{SEEDS, assert_seen, first_violation, node_of, safe, sweep};
 
 /// Runs the seeds of a profile, and checks that every kind of event has happened often enough.
 fn sweep_all_events(profile: Profile, seeds: Range<u64>) {
@@ -129,33 +126,12 @@ fn i18_groups_of_other_sizes() {
         let plan = |seed| {
             let mut plan = safe(seed);
             plan.node_clocks.resize_with(nodes, Default::default);
-            plan.faults.retain(|fault| node_of(fault) < nodes);
+            plan.faults
+                .retain_mut(|fault| node_of(fault).is_none_or(|node| *node < nodes));
             plan
         };
         let sum = sweep(seeds(200_000, SEEDS / 8), plan);
         assert_seen(&[("acquired", sum.acquired), ("lost", sum.lost)], 1);
-    }
-}
-
-/// The node of a fault; 0 if it has several.
-fn node_of(fault: &Fault) -> usize {
-    match fault.kind {
-        FaultKind::ClockJump { node, .. }
-        | FaultKind::Cut { node, .. }
-        | FaultKind::Evict { node, .. }
-        | FaultKind::Failover { node, .. }
-        | FaultKind::Flush { node }
-        | FaultKind::ForgetScripts { node }
-        | FaultKind::Lag { node, .. }
-        | FaultKind::NodePause { node, .. }
-        | FaultKind::Remove { node, .. }
-        | FaultKind::Repeat { node, .. }
-        | FaultKind::Restart { node, .. } => node,
-        FaultKind::ClientClose { .. }
-        | FaultKind::ClientCrash { .. }
-        | FaultKind::ClientPause { .. }
-        | FaultKind::Hold { .. }
-        | FaultKind::MoveSlot { .. } => 0,
     }
 }
 
