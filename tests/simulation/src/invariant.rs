@@ -42,7 +42,8 @@ pub enum Invariant {
     AllOrNone,
     /// A client sends at most one acquire and one release of a round to a node at a time.
     OneInFlight,
-    /// A grant and a renewal have as many votes as the settings ask for. The voters of a renewal have renewed the lease.
+    /// A grant and a renewal have as many votes as the settings ask for. The voters of a renewal have renewed the lease. If the
+    /// client needs replicas, each voter has confirmed that they have the change.
     FullQuorum,
     /// At most one client adopts a detached lock.
     OneAdoption,

@@ -5,7 +5,7 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
-use quorlock_core::{Conn, NodeId};
+use quorlock_core::{Conn, Instant, NodeId};
 use quorlock_embedded::ConnectionId;
 
 use super::client::Peer;
@@ -282,9 +282,15 @@ impl World<'_> {
                     }
                 }
             }
-            if (request.ask, executed.code) == (Ask::Extend, Some(1)) {
+            if request.is_vote(executed.code) {
                 let now = self.clients[it.client].clock.read(self.now);
-                self.rounds.renewed(node, &request, now);
+                it.unconfirmed.push((request.clone(), now));
+            }
+            let replication = self.plan.settings.replication;
+            if replication.is_none_or(|it| request.confirms(executed.code, it)) {
+                for (vote, at) in it.unconfirmed.drain(..) {
+                    self.rounds.confirmed(node, &vote, at);
+                }
             }
             let answered = (executed.code, executed.refusal);
             self.tally.count_executed(&request, answered, late);
@@ -505,6 +511,8 @@ pub(super) struct Connection {
     pub(super) received: BytesMut,
     /// Bytes that the node has not consumed yet.
     pub(super) server_input: BytesMut,
+    /// Grants and renewals that no wait for replicas has confirmed yet, each with its time on the clock of the client.
+    unconfirmed: Vec<(Request, Instant)>,
 }
 
 impl Connection {
@@ -528,6 +536,7 @@ impl Connection {
             fed: 0,
             received: BytesMut::new(),
             server_input: BytesMut::new(),
+            unconfirmed: Vec::new(),
         }
     }
 }

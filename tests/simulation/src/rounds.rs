@@ -25,6 +25,8 @@ struct Round {
     /// Nodes that have set the key after a release, for a connection that had ended.
     overtaken: u64,
     granted: u64,
+    /// Of these, nodes whose grant has reached the replicas that the client needs.
+    confirmed: u64,
     /// Nodes that granted although they may have forgotten an earlier grant.
     young: u64,
     /// Its client has left the lock to another one, so its key may stay.
@@ -182,6 +184,10 @@ impl Rounds {
                 let what = format!("node {node} counts, but it may have forgotten a lock");
                 return Err(Invariant::ForgettersSilent.broken(what));
             }
+            if round.confirmed >> node & 1 == 0 {
+                let what = format!("node {node} counts, but its replicas may lack the grant");
+                return Err(Invariant::FullQuorum.broken(what));
+            }
         }
         Ok(())
     }
@@ -229,11 +235,17 @@ impl Rounds {
         !self.clustered && self.of(owner).granted >> node & 1 == 0
     }
 
-    /// A node has renewed a lease, while the clock of the client shows `now`.
-    pub(super) fn renewed(&mut self, node: usize, request: &Request, now: Instant) {
-        if let Some((_, owner)) = request.lock {
+    /// A node has granted or renewed a lock, while the clock of the client showed `at`. It has now confirmed that enough replicas
+    /// have that change, or the client needs no replicas.
+    pub(super) fn confirmed(&mut self, node: usize, request: &Request, at: Instant) {
+        let Some((_, owner)) = request.lock else {
+            return;
+        };
+        if request.ask == Ask::Extend {
             let until = self.renewed_until.entry((owner, node)).or_default();
-            *until = (now + Duration::from_millis(request.lease_ms.unsigned_abs())).max(*until);
+            *until = (at + Duration::from_millis(request.lease_ms.unsigned_abs())).max(*until);
+        } else {
+            self.of(owner).confirmed |= 1 << node;
         }
     }
 
@@ -247,7 +259,7 @@ impl Rounds {
         match nodes.find(|node| self.renewed_until.get(&(owner, *node)) < Some(&valid_until)) {
             None => Ok(()),
             Some(node) => Err(Invariant::FullQuorum.broken(format!(
-                "node {node} counts, but it has not renewed the lease for that long"
+                "node {node} counts, but it or its replicas may lack a lease of that length"
             ))),
         }
     }
@@ -343,6 +355,7 @@ mod tests {
     use super::*;
 
     const OWNER: OwnerName = OwnerName { life: 2, round: 5 };
+    const ACQUIRE: Ask = Ask::Acquire { heals: false };
 
     fn request(ask: Ask) -> Request {
         Request {
@@ -359,7 +372,7 @@ mod tests {
 
     #[test]
     fn i14_a_round_that_is_not_given_back_is_seen() {
-        let acquire = request(Ask::Acquire { heals: false });
+        let acquire = request(ACQUIRE);
         let mut rounds = Rounds::default();
         rounds.sent(3, &acquire);
         assert_eq!(
@@ -430,7 +443,7 @@ mod tests {
         let mut operation = Operation::new(0, Duration::ZERO);
         operation.ttl = Duration::from_millis(100);
         let mut rounds = Rounds::default();
-        rounds.sent(3, &request(Ask::Acquire { heals: false }));
+        rounds.sent(3, &request(ACQUIRE));
         assert_eq!(broken(rounds.check_terms(OWNER, &operation)), None);
         let mut renewal = request(Ask::Extend);
         assert_eq!(broken(rounds.check_request(&renewal)), None);
@@ -448,6 +461,7 @@ mod tests {
     fn i15_a_grant_by_a_node_that_may_have_forgotten_is_seen() {
         let mut rounds = Rounds::default();
         rounds.answered(3, OWNER, (true, true), true);
+        rounds.confirmed(3, &request(ACQUIRE), Instant::ORIGIN);
         for (restart_check, seen) in [(RestartCheck::Off, false), (RestartCheck::Uptime, true)] {
             let checked = rounds.check_grants(OWNER, [3].into_iter(), restart_check);
             assert_eq!(broken(checked), seen.then_some(Invariant::ForgettersSilent));
@@ -460,6 +474,9 @@ mod tests {
         rounds.answered(3, OWNER, (true, true), false);
         let later = OwnerName { round: 6, ..OWNER };
         let restart_check = RestartCheck::Uptime;
+        let checked = rounds.check_grants(OWNER, [3].into_iter(), restart_check);
+        assert_eq!(broken(checked), Some(Invariant::FullQuorum), "no replica");
+        rounds.confirmed(3, &request(ACQUIRE), Instant::ORIGIN);
         let checked = rounds.check_grants(OWNER, [3].into_iter(), restart_check);
         assert_eq!(broken(checked), None);
         let checked = rounds.check_grants(later, [3].into_iter(), restart_check);

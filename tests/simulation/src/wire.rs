@@ -1,10 +1,10 @@
 //! Reads the bytes between clients and nodes: enough to check changes of keys, and to label messages in pictures.
 
 use bytes::{Buf, BytesMut};
-use quorlock_core::Owner;
 use quorlock_core::server::script::{
     ACQUIRE, ACQUIRE_FAIR, ARM, EXTEND, HANDOVER, RELEASE, RELEASE_FAIR, Script,
 };
+use quorlock_core::{Owner, Replication};
 use quorlock_resp::{Decoder, Value};
 
 /// The reply of a node whose slot is moving away.
@@ -315,6 +315,18 @@ impl Request {
     /// The keys in the request, each with its owner.
     pub(super) fn locks(&self) -> impl Iterator<Item = (usize, OwnerName)> {
         self.lock.into_iter().chain(self.with.iter().copied())
+    }
+
+    /// Whether the node grants or renews a lock, if it answers with this code.
+    pub(super) fn is_vote(&self, code: Option<i64>) -> bool {
+        matches!(self.ask, Ask::Acquire { .. } | Ask::Extend | Ask::HandOver) && code == Some(1)
+    }
+
+    /// Whether this answer shows that enough replicas have all earlier writes of the connection.
+    pub(super) fn confirms(&self, code: Option<i64>, wanted: Replication) -> bool {
+        matches!(self.ask, Ask::Wait { .. })
+            && code >= Some(wanted.replicas.into())
+            && (self.form == Form::Fsync || !wanted.fsync)
     }
 
     /// The label of the request; empty if it belongs to the request before or after it.
