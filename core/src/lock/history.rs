@@ -17,8 +17,8 @@ use crate::token::{FencingToken, longest_lead};
 /// How long a round waits for a slow node whose vote it needs. This is longer than a round trip to another continent.
 pub(super) const SLOW_NODE_DELAY: Duration = Duration::from_millis(400);
 
-/// For this long after a node's grant has reached too few replicas, the client assumes that other clients' grants there do too.
-/// Another client's key on that node then probably does not mean that it holds the lock.
+/// If our grant reaches too few replicas of a node, the client assumes for this long that the node lacks replicas. Another client
+/// may have a key there, but probably gets no vote for it either.
 pub(super) const REPLICA_OUTAGE: Duration = Duration::from_secs(3);
 
 /// What a lock remembers of earlier rounds. Most locks are free at once, and need no history.
