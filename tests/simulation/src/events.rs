@@ -13,6 +13,7 @@ use super::invariant::{Checked, Invariant};
 use super::plan::Finish;
 use super::server::Server;
 use super::trace::Place;
+use super::votes::{Effect, Kind};
 use super::wire::OwnerName;
 use super::world::{Step, World};
 
@@ -65,7 +66,7 @@ impl World<'_> {
             Event::Extended(it) => {
                 check_quorum(it.extended, needed)?;
                 let until = clock.when(it.valid_until);
-                self.check_renewal(client, it, until)?;
+                self.count_renewal(client, it, until);
                 self.beliefs.extended(self.now, life, it.lock, until)?;
                 (5, it.valid_until.as_nanos())
             }
@@ -171,6 +172,11 @@ impl World<'_> {
                 tenure: 0,
             })?;
         }
+        let validity = (Kind::Grant, acquired.valid_until.as_nanos());
+        let token = acquired.token.map(|it| (Kind::Token, it.get()));
+        for (kind, value) in [Some(validity), token].into_iter().flatten() {
+            self.count_votes(client, acquired.granted, Effect { owner, kind, value });
+        }
         self.tally.several += u64::from(operation.with.is_some());
         self.note(client, || "acquired".into());
         // a busy client may ask for a lock only after the faults have ended, and then it must not keep that lock
@@ -186,19 +192,25 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Checks that the voters of a renewal have renewed the lease for as long as the client reports: `until`, in true time.
-    fn check_renewal(&self, client: usize, renewal: &Extended, until: u64) -> Checked {
+    /// Notes the votes of a renewal. The client reports a validity up to `until`, in true time.
+    fn count_renewal(&mut self, client: usize, renewal: &Extended, until: u64) {
         let participant = &self.clients[client];
         let belief = self.beliefs.valid(self.now, participant.life, renewal.lock);
         // a short renewal leaves the validity as it is
         if belief.is_some_and(|it| it.until >= until) {
-            return Ok(());
+            return;
         }
         let wanted = participant.wanted.iter().find(|it| it.lock == renewal.lock);
         let owner = OwnerName::of(wanted.and_then(|it| it.grant).expect("a grant").owner);
-        let voters = renewal.extended.iter();
-        let nodes = voters.map(|node| participant.peer(node).server);
-        self.rounds.check_renewed(owner, nodes, renewal.valid_until)
+        let (kind, value) = (Kind::Renewal, renewal.valid_until.as_nanos());
+        self.count_votes(client, renewal.extended, Effect { owner, kind, value });
+    }
+
+    fn count_votes(&mut self, client: usize, voters: NodeSet, reported: Effect) {
+        for node in voters {
+            let server = self.clients[client].peer(node).server;
+            self.votes.count(self.now, server, reported);
+        }
     }
 
     fn lost(&mut self, client: usize, lock: LockId) {

@@ -42,9 +42,12 @@ pub enum Invariant {
     AllOrNone,
     /// A client sends at most one acquire and one release of a round to a node at a time.
     OneInFlight,
-    /// A grant and a renewal have as many votes as the settings ask for. The voters of a renewal have renewed the lease. If the
-    /// client needs replicas, each voter has confirmed that they have the change.
+    /// A grant and a renewal have as many votes as the settings ask for.
     FullQuorum,
+    /// Each voter has set a lease that covers the validity and the drift. For a token, it has also raised its counter while the
+    /// owner had the key. If the client needs replicas, the voter has confirmed that they have these changes.
+    /// A run reports this violation only at its end, and only if it has no other one.
+    TrueVotes,
     /// At most one client adopts a detached lock.
     OneAdoption,
     /// The problems of the nodes explain why an acquisition has failed, and a waiter does not give up before its deadline.
@@ -81,6 +84,7 @@ impl Invariant {
             Self::OneInFlight => "one command in flight",
             Self::RepliesUnderstood => "replies are understood",
             Self::TrueInspections => "true inspections",
+            Self::TrueVotes => "true votes",
         }
     }
 

@@ -171,6 +171,7 @@ mod key_step_tests {
             lock: Some((0, name(1))),
             giver: (ask == Ask::HandOver).then(|| name(3)),
             lease_ms: 100,
+            tokens: Vec::new(),
             form: Form::Plain,
             adopts: false,
         };
@@ -291,6 +292,7 @@ mod all_step_tests {
                 with: vec![(1, OWNER)],
                 giver: Some(OwnerName { life: 3, ..OWNER }),
                 lease_ms: 100,
+                tokens: Vec::new(),
                 form: Form::Plain,
                 adopts: false,
             };

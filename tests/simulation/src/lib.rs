@@ -42,6 +42,7 @@ pub mod sweep;
 mod tally;
 pub mod trace;
 mod trouble;
+mod votes;
 mod wire;
 mod world;
 

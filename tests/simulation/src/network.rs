@@ -5,7 +5,7 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
-use quorlock_core::{Conn, Instant, NodeId};
+use quorlock_core::{Conn, NodeId};
 use quorlock_embedded::ConnectionId;
 
 use super::client::Peer;
@@ -13,6 +13,7 @@ use super::clock::nanos;
 use super::invariant::{Checked, Invariant};
 use super::plan::{Fate, Network, Plan, Subject, Weather, below, choose};
 use super::trace::Place;
+use super::votes::Effect;
 use super::wire::{self, Ask, Request};
 use super::world::{What, World};
 
@@ -282,14 +283,21 @@ impl World<'_> {
                     }
                 }
             }
-            if request.is_vote(executed.code) {
-                let now = self.clients[it.client].clock.read(self.now);
-                it.unconfirmed.push((request.clone(), now));
+            let (now, settings) = (
+                self.clients[it.client].clock.read(self.now),
+                &self.plan.settings,
+            );
+            it.unconfirmed
+                .extend(Effect::lease(&request, executed.code, now, settings.drift));
+            for raised in request.raised(executed.code) {
+                it.unconfirmed.extend(server.tokens_of(self.now, *raised));
             }
-            let replication = self.plan.settings.replication;
-            if replication.is_none_or(|it| request.confirms(executed.code, it)) {
-                for (vote, at) in it.unconfirmed.drain(..) {
-                    self.rounds.confirmed(node, &vote, at);
+            if settings
+                .replication
+                .is_none_or(|it| request.confirms(executed.code, it))
+            {
+                for effect in it.unconfirmed.drain(..) {
+                    self.votes.confirm(node, effect);
                 }
             }
             let answered = (executed.code, executed.refusal);
@@ -511,8 +519,8 @@ pub(super) struct Connection {
     pub(super) received: BytesMut,
     /// Bytes that the node has not consumed yet.
     pub(super) server_input: BytesMut,
-    /// Grants and renewals that no wait for replicas has confirmed yet, each with its time on the clock of the client.
-    unconfirmed: Vec<(Request, Instant)>,
+    /// Changes that no wait for replicas has confirmed yet.
+    unconfirmed: Vec<Effect>,
 }
 
 impl Connection {
@@ -602,6 +610,7 @@ mod tests {
             with: Vec::new(),
             giver: None,
             lease_ms: 100,
+            tokens: Vec::new(),
             form: Form::Plain,
             adopts: false,
         }

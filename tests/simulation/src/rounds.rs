@@ -2,9 +2,8 @@
 //! released.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 
-use quorlock_core::{Instant, RestartCheck};
+use quorlock_core::RestartCheck;
 
 use super::clock::ttl;
 use super::invariant::{Checked, Invariant};
@@ -25,8 +24,6 @@ struct Round {
     /// Nodes that have set the key after a release, for a connection that had ended.
     overtaken: u64,
     granted: u64,
-    /// Of these, nodes whose grant has reached the replicas that the client needs.
-    confirmed: u64,
     /// Nodes that granted although they may have forgotten an earlier grant.
     young: u64,
     /// Its client has left the lock to another one, so its key may stay.
@@ -75,8 +72,6 @@ pub(super) struct Rounds {
     by_process: Vec<Vec<Round>>,
     /// The nodes form a cluster. A lock follows its slot to other nodes, and is released there.
     clustered: bool,
-    /// For each owner and node, when its renewals end, on the clock of its client.
-    renewed_until: BTreeMap<(OwnerName, usize), Instant>,
 }
 
 impl Rounds {
@@ -184,10 +179,6 @@ impl Rounds {
                 let what = format!("node {node} counts, but it may have forgotten a lock");
                 return Err(Invariant::ForgettersSilent.broken(what));
             }
-            if round.confirmed >> node & 1 == 0 {
-                let what = format!("node {node} counts, but its replicas may lack the grant");
-                return Err(Invariant::FullQuorum.broken(what));
-            }
         }
         Ok(())
     }
@@ -233,35 +224,6 @@ impl Rounds {
     /// Whether this node has never had the key of this owner. False in a cluster, where keys move.
     pub(super) fn never_had_key(&mut self, owner: OwnerName, node: usize) -> bool {
         !self.clustered && self.of(owner).granted >> node & 1 == 0
-    }
-
-    /// A node has granted or renewed a lock, while the clock of the client showed `at`. It has now confirmed that enough replicas
-    /// have that change, or the client needs no replicas.
-    pub(super) fn confirmed(&mut self, node: usize, request: &Request, at: Instant) {
-        let Some((_, owner)) = request.lock else {
-            return;
-        };
-        if request.ask == Ask::Extend {
-            let until = self.renewed_until.entry((owner, node)).or_default();
-            *until = (at + Duration::from_millis(request.lease_ms.unsigned_abs())).max(*until);
-        } else {
-            self.of(owner).confirmed |= 1 << node;
-        }
-    }
-
-    /// Checks that these nodes have renewed the lease of this owner until `valid_until`, or for longer.
-    pub(super) fn check_renewed(
-        &self,
-        owner: OwnerName,
-        mut nodes: impl Iterator<Item = usize>,
-        valid_until: Instant,
-    ) -> Checked {
-        match nodes.find(|node| self.renewed_until.get(&(owner, *node)) < Some(&valid_until)) {
-            None => Ok(()),
-            Some(node) => Err(Invariant::FullQuorum.broken(format!(
-                "node {node} counts, but it or its replicas may lack a lease of that length"
-            ))),
-        }
     }
 
     /// A node has granted an acquire of a connection that has ended.
@@ -365,6 +327,7 @@ mod tests {
             with: Vec::new(),
             giver: None,
             lease_ms: 100,
+            tokens: Vec::new(),
             form: Form::Plain,
             adopts: false,
         }
@@ -461,7 +424,6 @@ mod tests {
     fn i15_a_grant_by_a_node_that_may_have_forgotten_is_seen() {
         let mut rounds = Rounds::default();
         rounds.answered(3, OWNER, (true, true), true);
-        rounds.confirmed(3, &request(ACQUIRE), Instant::ORIGIN);
         for (restart_check, seen) in [(RestartCheck::Off, false), (RestartCheck::Uptime, true)] {
             let checked = rounds.check_grants(OWNER, [3].into_iter(), restart_check);
             assert_eq!(broken(checked), seen.then_some(Invariant::ForgettersSilent));
@@ -474,9 +436,6 @@ mod tests {
         rounds.answered(3, OWNER, (true, true), false);
         let later = OwnerName { round: 6, ..OWNER };
         let restart_check = RestartCheck::Uptime;
-        let checked = rounds.check_grants(OWNER, [3].into_iter(), restart_check);
-        assert_eq!(broken(checked), Some(Invariant::FullQuorum), "no replica");
-        rounds.confirmed(3, &request(ACQUIRE), Instant::ORIGIN);
         let checked = rounds.check_grants(OWNER, [3].into_iter(), restart_check);
         assert_eq!(broken(checked), None);
         let checked = rounds.check_grants(later, [3].into_iter(), restart_check);

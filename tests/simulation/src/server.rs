@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorlock_core::RestartCheck;
-use quorlock_core::server::{ARMED_KEY, script};
+use quorlock_core::server::{ARMED_KEY, counter, script};
 use quorlock_embedded::{
     ConnectionId, Incarnation, KeyValue, Node, Offset, Progress, ServerTime, StoredKeys,
 };
@@ -16,7 +16,8 @@ use super::invariant::{Checked, Invariant};
 use super::key_checks::{self, KeyStep, Renewal};
 use super::plan::{Clock, Memory, Plan};
 use super::replication::{Copied, Replica, node_of, run_id_of};
-use super::wire::{self, Ask, Form, OwnerName, Request};
+use super::votes::{Effect, Kind};
+use super::wire::{self, Ask, Counter, Form, OwnerName, Request};
 use super::world::{What, World};
 
 /// The keys of a node some time before a crash.
@@ -351,6 +352,20 @@ impl Server {
             locks().all(|(key, it)| it != *owner || self.holder(now, key) == Some(it))
         };
         locks().map(|(_, owner)| owner).filter(has_all).collect()
+    }
+
+    /// The node has raised a counter to this token. Returns that change for each owner of a key with this counter.
+    pub(super) fn tokens_of(
+        &self,
+        now: u64,
+        (name, value): (Counter, u64),
+    ) -> impl Iterator<Item = Effect> {
+        let keys = (0..self.keys.len()).filter(move |key| counter(&self.keys[*key]) == name);
+        let (owners, kind) = (
+            keys.filter_map(move |key| self.holder(now, key)),
+            Kind::Token,
+        );
+        owners.map(move |owner| Effect { owner, kind, value })
     }
 
     /// The owner of a key.

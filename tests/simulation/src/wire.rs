@@ -1,6 +1,7 @@
 //! Reads the bytes between clients and nodes: enough to check changes of keys, and to label messages in pictures.
 
 use bytes::{Buf, BytesMut};
+use quorlock_core::server::counter;
 use quorlock_core::server::script::{
     ACQUIRE, ACQUIRE_FAIR, ARM, EXTEND, HANDOVER, RELEASE, RELEASE_FAIR, Script,
 };
@@ -121,8 +122,13 @@ pub(super) struct Request {
     pub(super) adopts: bool,
     /// The requested lease, in milliseconds.
     pub(super) lease_ms: i64,
+    /// The token counters that it raises, each with its token.
+    pub(super) tokens: Vec<(Counter, u64)>,
     pub(super) form: Form,
 }
+
+/// The name of a token counter.
+pub(super) type Counter = [u8; 4];
 
 /// The name of a key. Keys 4 and 5 have the checksum of key 0, and key 6 that of key 1. So they share a token counter and a
 /// hash slot with it.
@@ -169,6 +175,7 @@ fn read(request: Value<'_>, len: usize) -> Request {
         with: Vec::new(),
         giver: None,
         lease_ms: 0,
+        tokens: Vec::new(),
         form: Form::Plain,
         adopts: false,
     };
@@ -213,6 +220,11 @@ fn read(request: Value<'_>, len: usize) -> Request {
                 next() == b"GT"
             } =>
         {
+            // CH
+            next();
+            while let (token, Ok(counter)) = (next(), next().try_into()) {
+                asked.tokens.push((counter, number(token)));
+            }
             Ask::Count
         }
         b"EVAL" | b"EVALSHA" => {
@@ -233,15 +245,15 @@ fn read(request: Value<'_>, len: usize) -> Request {
                     .extend(own.unwrap_or(owner).map(|own| (key, own)));
             }
             let lease = next();
+            // in the scripts that set a key, the token follows the deadline and the text of the armed key
+            let [_, _, token] = [next(), next(), next()];
             let ask = if is(&ACQUIRE) {
-                next();
-                next();
-                let heals = next().is_empty();
+                let heals = token.is_empty();
                 Ask::Acquire { heals }
             } else if is(&ACQUIRE_FAIR) {
                 Ask::Acquire { heals: false }
             } else if is(&HANDOVER) {
-                for _ in 0..5 + asked.with.len() {
+                for _ in 0..2 + asked.with.len() {
                     next();
                 }
                 asked.giver = OwnerName::parse(next());
@@ -259,6 +271,9 @@ fn read(request: Value<'_>, len: usize) -> Request {
             if let (Some(key), Some(owner)) = (key_of(lock), owner) {
                 asked.lock = Some((key, owner));
                 asked.lease_ms = number(lease);
+                if matches!(ask, Ask::Acquire { .. } | Ask::HandOver) && !token.is_empty() {
+                    asked.tokens.push((counter(lock), number(token)));
+                }
             }
             ask
         }
@@ -317,9 +332,19 @@ impl Request {
         self.lock.into_iter().chain(self.with.iter().copied())
     }
 
-    /// Whether the node grants or renews a lock, if it answers with this code.
-    pub(super) fn is_vote(&self, code: Option<i64>) -> bool {
-        matches!(self.ask, Ask::Acquire { .. } | Ask::Extend | Ask::HandOver) && code == Some(1)
+    /// The counters that the node has raised, if it answers with this code. For a `ZADD` that has raised only some of its counters,
+    /// this returns none: the client can't know which ones.
+    pub(super) fn raised(&self, code: Option<i64>) -> &[(Counter, u64)] {
+        let success = if self.ask == Ask::Count {
+            self.tokens.len()
+        } else {
+            1
+        };
+        if code == success.try_into().ok() {
+            &self.tokens
+        } else {
+            &[]
+        }
     }
 
     /// Whether this answer shows that enough replicas have all earlier writes of the connection.
@@ -378,9 +403,7 @@ impl Request {
 
 #[cfg(test)]
 mod tests {
-    use quorlock_core::server::counter;
-
-    use super::key_name;
+    use super::{counter, key_name};
 
     #[test]
     fn some_keys_share_their_checksum() {

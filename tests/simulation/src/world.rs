@@ -21,6 +21,7 @@ use super::rounds::Rounds;
 use super::server::{Repeat, Server};
 use super::tally::Tally;
 use super::trace::{Recorder, Trace};
+use super::votes::Votes;
 
 /// An odd number from the golden ratio. It spreads the words of a message over the digest.
 const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -45,6 +46,7 @@ pub(super) struct World<'p> {
     pub(super) writes: Vec<Write>,
     pub(super) beliefs: Beliefs,
     pub(super) rounds: Rounds,
+    pub(super) votes: Votes,
     pub(super) repeats: Vec<Repeat>,
     pub(super) tally: Tally,
     pub(super) recorder: Option<Recorder>,
@@ -78,6 +80,7 @@ impl<'p> World<'p> {
             writes: Vec::new(),
             beliefs: Beliefs::new(keys),
             rounds: Rounds::new(plan.settings.cluster.is_some()),
+            votes: Votes::default(),
             repeats: Vec::new(),
             tally: Tally::default(),
             recorder,
@@ -116,7 +119,7 @@ impl<'p> World<'p> {
 
     /// Runs to the end, or to the first violation.
     pub(super) fn run(mut self) -> (Tally, Option<Violation>, Option<Trace>) {
-        let checked = self.turn();
+        let checked = self.turn().and_then(|()| self.votes.check());
         let violation = checked.err().map(|broken| Violation {
             invariant: broken.invariant,
             at: Duration::from_nanos(self.now),
