@@ -38,6 +38,7 @@ impl World<'_> {
             answer_by: patience.unwrap_or(now + operation.ttl / 2),
             must,
             grant: None,
+            marked_until: None,
             broken: NodeSet::EMPTY,
         });
         if let Some(after) = operation.give_up {
@@ -127,6 +128,9 @@ impl World<'_> {
         if operation.finish == Finish::Done {
             // the verdict may wait until the mark ends
             timeout = timeout.max(operation.ttl);
+            // a lock of two keys leaves no mark; the client rounds the lease of a mark to milliseconds
+            let until = now + operation.ttl.saturating_sub(Duration::from_millis(1));
+            wanted.marked_until = operation.with.is_none().then_some(until);
         }
         wanted.answer_by = now + timeout;
         let Some(core) = &mut participant.core else {

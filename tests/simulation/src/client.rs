@@ -36,6 +36,8 @@ pub(super) struct Wanted {
     pub(super) must: bool,
     /// The owner that the nodes store while it is held, and its token.
     pub(super) grant: Option<Detached>,
+    /// The mark of its job must last until then, on the client's clock.
+    pub(super) marked_until: Option<Instant>,
     /// Nodes whose connections have ended since the application released the lock.
     pub(super) broken: NodeSet,
 }

@@ -172,6 +172,7 @@ mod tests {
             answer_by: quorlock_core::Instant::since_origin(Duration::from_nanos(100 * MS)),
             must,
             grant: None,
+            marked_until: None,
             broken: quorlock_core::NodeSet::EMPTY,
         }
     }

@@ -1,9 +1,10 @@
 //! Handles the events of clients, and compares each of them with the true state.
 
 use quorlock_core::event::{
-    AcquireFailed, AcquireFailure, Acquired, ExtendFailed, Extended, LeaseLost, Released, Verdict,
+    AcquireFailed, AcquireFailure, Acquired, ExtendFailed, Extended, LeaseLost, LeaseLostCause,
+    Released, Verdict,
 };
-use quorlock_core::{Detached, Event, LockId, NodeSet, Problem};
+use quorlock_core::{Detached, Event, Instant, LockId, NodeSet, Problem};
 
 use super::client::Stage;
 use super::client_checks::{
@@ -80,6 +81,7 @@ impl World<'_> {
             }
             Event::Lost(it) => {
                 self.note(client, || "lost".into());
+                self.check_loss(client, it)?;
                 self.lost(client, it.lock);
                 (7, it.valid_until.as_nanos())
             }
@@ -213,6 +215,32 @@ impl World<'_> {
         }
     }
 
+    /// Checks that a client does not give up a lock that it could keep.
+    fn check_loss(&self, client: usize, lost: &LeaseLost) -> Checked {
+        let (participant, settings) = (&self.clients[client], self.plan.settings.of(client));
+        let wanted = participant.wanted.iter().find(|it| it.lock == lost.lock);
+        let wanted = wanted.expect("`check_order` has found it");
+        let owner = wanted.grant.map(|it| OwnerName::of(it.owner));
+        let holds = |server: &&Server| {
+            let mut keys = wanted.operation.keys();
+            keys.all(|key| self.decides(server, key) && server.holder(self.now, key) == owner)
+        };
+        let is_true = match lost.cause {
+            LeaseLostCause::ClockWentBack => false,
+            LeaseLostCause::Expired => {
+                participant.clock.read(self.now) + settings.timing.lost_notice >= lost.valid_until
+            }
+            LeaseLostCause::KeyMissing | LeaseLostCause::Overtaken => {
+                self.servers.iter().filter(holds).count() < settings.needed(self.servers.len())
+            }
+        };
+        if is_true {
+            return Ok(());
+        }
+        let what = format!("client {client} reported {:?} too early", lost.cause);
+        Err(Invariant::LossTold.broken(what))
+    }
+
     fn lost(&mut self, client: usize, lock: LockId) {
         let participant = &mut self.clients[client];
         let life = participant.life;
@@ -241,6 +269,9 @@ impl World<'_> {
             let nodes = released.report.confirmed().iter();
             let nodes = nodes.map(|node| self.clients[client].peer(node).server);
             self.rounds.check_released(owner, nodes)?;
+            if let (Some(until), Verdict::Verified) = (wanted.marked_until, released.verdict) {
+                self.check_mark(client, owner, until)?;
+            }
             // a client that sends a mark again can't always tell what became of its key
             if wanted.operation.finish != Finish::Done {
                 let nodes = released.report.released.iter();
@@ -281,6 +312,19 @@ impl World<'_> {
             only_marked,
         };
         check_verdict(client, released, facts)
+    }
+
+    /// Checks that every quorum has a node that has confirmed the mark of a job, `until` this time or for longer.
+    fn check_mark(&self, client: usize, owner: OwnerName, until: Instant) -> Checked {
+        let (nodes, kind, value) = (self.servers.len(), Kind::Mark, until.as_nanos());
+        let has_mark = |node: &usize| self.votes.has(*node, Effect { owner, kind, value });
+        let marks = (0..nodes).filter(has_mark).count();
+        if marks > self.plan.settings.of(client).spare(nodes) {
+            return Ok(());
+        }
+        let what =
+            format!("client {client} reported Verified, but only {marks} nodes have its mark");
+        Err(Invariant::TrueVerdicts.broken(what))
     }
 
     /// A client has closed. Checks that it has had all its answers, and that its keys are gone from all nodes that it does not name
@@ -347,7 +391,7 @@ const fn failure(reason: AcquireFailure) -> &'static str {
 }
 
 /// The verdict on a release, for pictures.
-const fn told(verdict: Verdict<quorlock_core::Instant>) -> &'static str {
+const fn told(verdict: Verdict<Instant>) -> &'static str {
     match verdict {
         Verdict::ExpiredEarlier => "release: expired earlier",
         Verdict::Unverified { .. } => "release: unverified",

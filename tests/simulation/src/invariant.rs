@@ -18,7 +18,7 @@ pub enum Invariant {
     EveryKeyEnds,
     /// I6: after the faults, clients can lock every key again, and every operation ends by its deadline.
     Progress,
-    /// I7: the verdict on a release is true on the nodes.
+    /// I7: the verdict on a release is true on the nodes. If a finished job is verified, each quorum has a node with its mark.
     TrueVerdicts,
     /// I8: a round asks for the lease that the application wants, and no renewal or repair asks for a longer one. A key expires
     /// within the lease of its last renewal; that is not checked on a node whose clock has jumped.
@@ -28,7 +28,8 @@ pub enum Invariant {
     TimersAdvance,
     /// I11: the events of a lock come in order: the grant, then extensions, then one end.
     EventOrder,
-    /// I12: a running client hears of a loss before its validity ends.
+    /// I12: a running client hears of a loss before its validity ends. Before the notice of that end, it hears of a loss only if no
+    /// quorum has its key.
     LossTold,
     /// I13: a lock is valid when the client reports it as held, and no renewal revives an expired lock.
     ValidWhenTold,

@@ -16,6 +16,8 @@ pub(super) enum Kind {
     /// The node has given the owner its keys. The value is the end of the validity that this allows, in nanoseconds on the clock of
     /// the client.
     Grant,
+    /// The node has set the mark of this owner's job. The value is the end of the mark, without an allowance for drift.
+    Mark,
     /// The node has renewed the lease. The value is as for a grant.
     Renewal,
     /// The node has raised the token counter while the owner had the key. The value is the token.
@@ -40,13 +42,18 @@ impl Effect {
         (ppm, margin): (u32, Duration),
     ) -> Option<Self> {
         let (_, owner) = request.lock.filter(|_| code == Some(1))?;
-        let kind = match request.ask {
-            Ask::Extend => Kind::Renewal,
-            ask => matches!(ask, Ask::Acquire { .. } | Ask::HandOver).then_some(Kind::Grant)?,
-        };
         let lease = Duration::from_millis(request.lease_ms.unsigned_abs());
         let validity = lease.saturating_sub(lease * ppm / 1_000_000 + margin);
-        let value = (now + validity).as_nanos();
+        let (owner, kind, span) = if request.ask == Ask::Extend {
+            (owner, Kind::Renewal, validity)
+        } else if (request.ask, owner) == (Ask::HandOver, OwnerName::DONE) {
+            (request.giver?, Kind::Mark, lease)
+        } else if matches!(request.ask, Ask::Acquire { .. } | Ask::HandOver) {
+            (owner, Kind::Grant, validity)
+        } else {
+            return None;
+        };
+        let value = (now + span).as_nanos();
         Some(Self { owner, kind, value })
     }
 }
@@ -67,14 +74,18 @@ impl Votes {
     }
 
     /// A client counts the vote of a node at the true time `now`. The node must have confirmed this value, or a higher one.
-    pub(super) fn count(&mut self, now: u64, node: usize, Effect { owner, kind, value }: Effect) {
-        let real = self.confirmed.get(&(owner, node, kind));
-        if real < Some(&value) && self.first_false.is_none() {
+    pub(super) fn count(&mut self, now: u64, node: usize, effect: Effect) {
+        if !self.has(node, effect) && self.first_false.is_none() {
             let at = Duration::from_nanos(now);
             self.first_false = Some(format!(
-                "node {node} counted for {kind:?} {value} at {at:?}, but had confirmed {real:?}"
+                "node {node} counted at {at:?}, but had not confirmed {effect:?}"
             ));
         }
+    }
+
+    /// Whether a node has confirmed this value, or a higher one.
+    pub(super) fn has(&self, node: usize, Effect { owner, kind, value }: Effect) -> bool {
+        self.confirmed.get(&(owner, node, kind)) >= Some(&value)
     }
 
     /// Checks that all votes were true.
