@@ -318,13 +318,19 @@ impl PendingRelease {
                     if error.is_unknown() && self.is_outdated_on(now, nodes, node) => {}
                 ErrorKind::NoScript | ErrorKind::Transient => self.pause(node, now),
                 // the node will never execute the release, so the key stays until it expires
-                ErrorKind::Permanent if self.confirmed.contains(node) => {
+                ErrorKind::Permanent if self.has_probably_granted(nodes, node) => {
                     nodes.note_unconfirmed(node, self.keys_end);
                 }
                 ErrorKind::Permanent => {}
             },
         }
         false
+    }
+
+    /// Whether a node probably has our key. If other nodes decide the round, its grant may come after the start of this release.
+    /// The release does not learn of that answer. But a node that has refused the acquire has a warning.
+    fn has_probably_granted(&self, nodes: &Nodes, node: NodeId) -> bool {
+        self.confirmed.contains(node) || self.needed > 1 && !nodes.has_failed_vote(node)
     }
 
     /// Whether a node no longer needs the release: it has never granted the lock, there is no next owner, and even a key that was set

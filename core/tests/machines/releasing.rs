@@ -1958,16 +1958,26 @@ fn a_release_that_is_refused_for_good_is_not_confirmed() {
     }
 }
 
+/// The answer of node 0 to the acquire comes before the round is lost, or after the release has begun.
 #[test]
 fn a_key_that_may_not_be_deleted_stays_only_if_it_was_granted() {
-    for (granted, unconfirmed) in [(true, nodes(&[0])), (false, nodes(&[]))] {
+    for (is_late, vote, unconfirmed) in [
+        (false, Said::Done, nodes(&[0])),
+        (true, Said::Done, nodes(&[0])),
+        (
+            true,
+            failed("NOPERM no permissions to access a key"),
+            nodes(&[]),
+        ),
+    ] {
         let mut world = World::new(2);
         world.acquire(Wait::Try);
         let acquire = world.command(Operation::Acquire);
-        if granted {
-            world.answer(0, &acquire, Said::Done);
+        let mut answers = [(0, vote), (1, held(100))];
+        answers.rotate_left(is_late.into());
+        for (index, said) in answers {
+            world.answer(index, &acquire, said);
         }
-        world.answer(1, &acquire, held(100));
         failure(world.event());
         let release = world.command(Operation::Release);
         assert_eq!(release.to, nodes(&[0]));

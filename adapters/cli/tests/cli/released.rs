@@ -5,11 +5,11 @@ use std::fs;
 use std::thread;
 
 use quorlock_tests::connection::Connection;
-use quorlock_tests::servers::Fleet;
+use quorlock_tests::servers::{Fleet, Server};
 use quorlock_tests::turn;
 
 use super::output::unix_millis;
-use super::support::{Marks, run_script, wait_for_key};
+use super::support::{Marks, pttl, run_script, wait_for_key, wait_until};
 
 const WAITS: &str = "touch ready; while [ -e ready ] && [ ! -e done ]; do sleep 0.02; done";
 
@@ -116,4 +116,33 @@ fn the_report_quotes_a_node_that_refuses_the_release() {
     assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
     let words = format!("{} unknown: NOPERM", fleet[0].address());
     assert!(outcome.stderr.contains(&words), "{}", outcome.stderr);
+}
+
+/// The third node grants the lock only after the other two have released it.
+#[test]
+fn a_slow_node_that_may_not_delete_the_key_is_named() {
+    let _turn = turn::take();
+    let (fleet, marks) = (Fleet::start(3), Marks::new());
+    let (others, slow) = (&fleet[..2], &fleet[2]);
+    Connection::to(slow).order(&["ACL", "SETUSER", "default", "-del"]);
+    // the round must ask the slow node, so that node connects first
+    others.iter().for_each(Server::pause);
+    let running = run_script(&fleet, &marks, &["--ttl", "60s"], "touch ready");
+    thread::sleep(Duration::from_millis(500));
+    slow.pause();
+    others.iter().for_each(Server::resume);
+    marks.wait_for("ready");
+    wait_until("the release", || {
+        (pttl(&others[0], "key") < 0).then_some(())
+    });
+    slow.resume();
+    let outcome = running.finish();
+    assert_eq!(outcome.code(), 0, "{}", outcome.stderr);
+    assert!(
+        pttl(slow, "key") > 0,
+        "the slow node has not granted the lock"
+    );
+    for words in ["may keep the key", &format!("{} unknown", slow.address())] {
+        assert!(outcome.stderr.contains(words), "{}", outcome.stderr);
+    }
 }
