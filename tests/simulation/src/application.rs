@@ -2,7 +2,9 @@
 
 use core::time::Duration;
 
-use quorlock_core::{AcquireRequest, Detached, FencingToken, Keys, LockId, NodeSet, Ttl, Wait};
+use quorlock_core::{
+    AcquireRequest, Detached, FencingToken, Keys, LockId, NodeSet, RequestError, Ttl, Wait,
+};
 
 use super::client::{Stage, Wanted};
 use super::clock::{nanos, ttl};
@@ -29,6 +31,9 @@ impl World<'_> {
         request.auto_extend = operation.auto_extend;
         request.adopts = operation.adopts;
         let asked = core.acquire(now, request);
+        if !must && matches!(asked, Err(RequestError::TooManyLocks { .. })) {
+            return self.settle(client);
+        }
         let lock = asked.expect("a request that can be asked for");
         participant.wanted.push(Wanted {
             lock,

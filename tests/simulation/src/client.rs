@@ -38,7 +38,7 @@ pub(super) struct Wanted {
     pub(super) grant: Option<Detached>,
     /// The mark of its job must last until then, on the client's clock.
     pub(super) marked_until: Option<Instant>,
-    /// Nodes whose connections have ended since the application released the lock.
+    /// Nodes whose connections have ended, or that have given an unknown error, since the application released the lock.
     pub(super) broken: NodeSet,
 }
 
@@ -156,12 +156,17 @@ impl Participant {
 
     /// The connection to a node has ended. Returns its number.
     pub(super) fn leave(&mut self, node: NodeId) -> Option<usize> {
+        self.doubt(node);
+        self.peers.get_mut(node.index())?.current.take()
+    }
+
+    /// The client can't know whether a node has executed its releases.
+    pub(super) fn doubt(&mut self, node: NodeId) {
         for wanted in &mut self.wanted {
             if matches!(wanted.stage, Stage::Released { .. }) {
                 wanted.broken.insert(node);
             }
         }
-        self.peers.get_mut(node.index())?.current.take()
     }
 
     /// The server that the client calls by this name.

@@ -11,7 +11,8 @@ use quorlock_embedded::ConnectionId;
 use super::client::Peer;
 use super::clock::nanos;
 use super::invariant::{Checked, Invariant};
-use super::plan::{Fate, Network, Plan, Subject, Weather, below, choose};
+use super::plan::{Fate, Network, Plan, RareError, Subject, Weather, below, choose};
+use super::server::Executed;
 use super::trace::Place;
 use super::votes::Effect;
 use super::wire::{self, Ask, Request};
@@ -226,7 +227,7 @@ impl World<'_> {
 
     /// A node executes what it has received, up to a request that waits for replicas.
     pub(super) fn serve(&mut self, connection: usize) -> Checked {
-        let it = &mut self.connections[connection];
+        let it = &self.connections[connection];
         let Some(session) = it.session else {
             return Ok(());
         };
@@ -235,26 +236,15 @@ impl World<'_> {
         let mut labels = Vec::new();
         let mut waits = false;
         let mut again = Vec::new();
-        while let Some(request) = it.requests.front().cloned()
-            && request.len - it.fed <= it.received.len()
-        {
-            let rest = it.received.split_to(request.len - it.fed);
-            it.server_input.unsplit(rest);
-            let server = &mut self.servers[node];
-            let input = &mut it.server_input;
-            let whole = input.len() == request.len;
-            let copy = (whole && server.is_repeated(self.now, &request)).then(|| input.clone());
-            let numbers = [it.client as u64, node as u64, self.now, output.len() as u64];
-            // a real server answers `HELLO` even while it is busy or loading; the client sends this one after an unsubscribe
-            let may_fail = it.fed == 0 && input[..] != b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n"[..];
-            let error = error_for(self.plan, &request, self.now, numbers).filter(|_| may_fail);
-            let deleted = server.released_by(self.now, &request);
-            let executed = match error {
-                Some(error) => server.refuse(self.now, &request, error, input, &mut output),
-                None => server.execute(self.now, session, &request, input, &mut output),
-            };
+        while let Some(request) = self.connections[connection].complete_request() {
+            let input = &self.connections[connection].server_input;
+            let is_repeated = self.servers[node].is_repeated(self.now, &request);
+            let copy = (is_repeated && input.len() == request.len).then(|| input.clone());
+            let executed = self.execute(connection, session, &request, &mut output);
+            self.note_votes(connection, &request, executed.code);
             executed.checked?;
             waits = executed.waits;
+            let it = &mut self.connections[connection];
             if waits {
                 // the whole request has arrived, and the node executes it now
                 it.fed = request.len;
@@ -262,44 +252,6 @@ impl World<'_> {
             }
             it.fed = 0;
             it.requests.pop_front();
-            if let (Ask::Acquire { .. } | Ask::HandOver, Some((_, owner))) =
-                (request.ask, request.lock)
-            {
-                let granted = executed.code == Some(1);
-                let young = server.is_young(self.now);
-                let taken = (granted, executed.has_key);
-                self.rounds.answered(node, owner, taken, young);
-                if granted && late {
-                    self.rounds.granted_late(node, owner);
-                }
-            }
-            if executed.code.is_some() {
-                self.rounds.deleted(node, &deleted);
-                self.rounds.executed(node, &request);
-            } else if request.ask == Ask::Release {
-                for (key, owner) in request.locks() {
-                    if server.holder(self.now, key) == Some(owner) {
-                        self.rounds.refused(node, owner);
-                    }
-                }
-            }
-            let (now, settings) = (
-                self.clients[it.client].clock.read(self.now),
-                &self.plan.settings,
-            );
-            it.unconfirmed
-                .extend(Effect::lease(&request, executed.code, now, settings.drift));
-            for raised in request.raised(executed.code) {
-                it.unconfirmed.extend(server.tokens_of(self.now, *raised));
-            }
-            if settings
-                .replication
-                .is_none_or(|it| request.confirms(executed.code, it))
-            {
-                for effect in it.unconfirmed.drain(..) {
-                    self.votes.confirm(node, effect);
-                }
-            }
             let answered = (executed.code, executed.refusal);
             self.tally.count_executed(&request, answered, late);
             if let Some(recorder) = &mut self.recorder {
@@ -312,6 +264,7 @@ impl World<'_> {
             }
             again.extend(copy.map(|copy| (request, copy)));
         }
+        let it = &mut self.connections[connection];
         // `Server::execute` must see the whole of a `WAITAOF`
         let takes_parts = !self.plan.settings.replication.is_some_and(|it| it.fsync);
         if !waits && takes_parts && !it.received.is_empty() {
@@ -339,6 +292,74 @@ impl World<'_> {
             self.set_wait_timer(node);
         }
         Ok(())
+    }
+
+    /// A node executes a request, or answers it with an error. Notes what that means for the rounds of the client.
+    fn execute(
+        &mut self,
+        connection: usize,
+        session: ConnectionId,
+        request: &Request,
+        output: &mut BytesMut,
+    ) -> Executed {
+        let it = &mut self.connections[connection];
+        let (node, late) = (it.node, it.is_over());
+        let (server, input) = (&mut self.servers[node], &mut it.server_input);
+        let numbers = [it.client as u64, node as u64, self.now, output.len() as u64];
+        // a real server answers `HELLO` even while it is busy or loading; the client sends this one after an unsubscribe
+        let may_fail = it.fed == 0 && input[..] != b"*2\r\n$5\r\nHELLO\r\n$1\r\n3\r\n"[..];
+        let error = error_for(self.plan, request, self.now, numbers).filter(|_| may_fail);
+        let rare = error.and_then(|_| rare_error_for(self.plan, request, numbers));
+        let deleted = server.released_by(self.now, request);
+        let executed = match rare.map(RareError::text).or(error) {
+            Some(error) if rare == Some(RareError::Hidden) => {
+                output.extend_from_slice(format!("-{error}\r\n").as_bytes());
+                server.execute(self.now, session, request, input, &mut BytesMut::new())
+            }
+            Some(error) => server.refuse(self.now, request, error, input, output),
+            None => server.execute(self.now, session, request, input, output),
+        };
+        if matches!(rare, Some(RareError::Dropped | RareError::Hidden)) {
+            self.clients[it.client].doubt(it.conn.node());
+        }
+        if let (Ask::Acquire { .. } | Ask::HandOver, Some((_, owner))) = (request.ask, request.lock)
+        {
+            let granted = executed.code == Some(1);
+            let young = server.is_young(self.now);
+            let taken = (granted, executed.has_key);
+            self.rounds.answered(node, owner, taken, young);
+            if granted && late {
+                self.rounds.granted_late(node, owner);
+            }
+        }
+        if executed.code.is_some() {
+            self.rounds.deleted(node, &deleted);
+            self.rounds.executed(node, request);
+        } else if request.ask == Ask::Release && rare.is_none() {
+            // only after a rare error may the client leave the key until it expires
+            for (key, owner) in request.locks() {
+                if server.holder(self.now, key) == Some(owner) {
+                    self.rounds.refused(node, owner);
+                }
+            }
+        }
+        executed
+    }
+
+    /// Notes the leases and tokens that a node has set with this `code`, and whether enough replicas have them.
+    fn note_votes(&mut self, connection: usize, request: &Request, code: Option<i64>) {
+        let (it, settings) = (&mut self.connections[connection], &self.plan.settings);
+        let now = self.clients[it.client].clock.read(self.now);
+        let lease = Effect::lease(request, code, now, settings.drift);
+        let raised = request.raised(code).iter();
+        let tokens = raised.flat_map(|raised| self.servers[it.node].tokens_of(self.now, *raised));
+        it.unconfirmed.extend(tokens.chain(lease));
+        let replication = settings.replication;
+        if replication.is_none_or(|wanted| request.confirms(code, wanted)) {
+            for effect in it.unconfirmed.drain(..) {
+                self.votes.confirm(it.node, effect);
+            }
+        }
     }
 
     /// A node sends messages to its subscribers.
@@ -439,6 +460,17 @@ fn error_for(plan: &Plan, request: &Request, now: u64, numbers: [u64; 4]) -> Opt
         _ => "BUSY Redis is busy running a script.",
     };
     drawn.is_multiple_of(one_in).then_some(error)
+}
+
+/// The error that replaces a usual one, if the request is for a lock.
+fn rare_error_for(plan: &Plan, request: &Request, numbers: [u64; 4]) -> Option<RareError> {
+    let errors = plan.settings.rare_errors;
+    let index = below(
+        choose(plan.seed, Subject::RareError, numbers),
+        errors.len() as u64,
+    );
+    let error = errors.get(usize::try_from(index).ok()?)?;
+    (request.lock.is_some() || request.ask == Ask::Count).then_some(*error)
 }
 
 /// The delay of a message. Slow messages are a fault: there are none when the faults are over.
@@ -550,6 +582,14 @@ impl Connection {
 }
 
 impl Connection {
+    /// Returns the next request if all its bytes have arrived, and adds the rest of them to the input of the node.
+    fn complete_request(&mut self) -> Option<Request> {
+        let request = self.requests.front()?;
+        let rest = Some(request.len - self.fed).filter(|rest| *rest <= self.received.len())?;
+        self.server_input.unsplit(self.received.split_to(rest));
+        Some(request.clone())
+    }
+
     /// Checks that no request repeats one that is still on its way to the node.
     pub(super) fn check_single(&self, leaving: &[Request]) -> Checked {
         let on_its_way = |&(at, request): &(usize, &Request)| {

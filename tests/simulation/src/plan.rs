@@ -83,6 +83,8 @@ pub struct Settings {
     pub probe_delay: Option<Duration>,
     /// A socket is full when this many bytes are on their way to its node. There is no limit when the faults are over.
     pub socket: usize,
+    /// Commands for locks get these errors instead of the usual ones; see [`Weather::error_one_in`].
+    pub rare_errors: &'static [RareError],
     /// Some nodes, and the commands that they refuse; see [`ServerConfig::forbidden`](quorlock_embedded::ServerConfig).
     pub forbidden: (Members, &'static [&'static str]),
 }
@@ -126,8 +128,29 @@ impl Settings {
         inspect_within: None,
         probe_delay: None,
         socket: usize::MAX,
+        rare_errors: &[],
         forbidden: (Members::ALL, &[]),
     };
+}
+
+/// An error that a node does not give in the profiles.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RareError {
+    /// A proxy has not passed the command on, and answers with an error that clients do not know.
+    Dropped,
+    /// The user has lost a permission for a moment.
+    Forbidden,
+    /// The node has executed the command, but a proxy answers as with `Dropped`.
+    Hidden,
+}
+
+impl RareError {
+    pub(super) const fn text(self) -> &'static str {
+        match self {
+            Self::Dropped | Self::Hidden => "ERR upstream timed out",
+            Self::Forbidden => "NOPERM this user has no permissions",
+        }
+    }
 }
 
 /// Clients that have another setting than the rest, as during a deployment.
@@ -595,6 +618,7 @@ pub(super) enum Subject {
     Jitter = 3,
     Lag = 5,
     Lease = 9,
+    RareError = 12,
     Slow = 4,
 }
 

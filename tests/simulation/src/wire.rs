@@ -227,59 +227,61 @@ fn read(request: Value<'_>, len: usize) -> Request {
             }
             Ask::Count
         }
-        b"EVAL" | b"EVALSHA" => {
-            let script = next();
-            let is_digest = script.len() == ACQUIRE.sha.len();
-            asked.form = if is_digest { Form::Digest } else { Form::Text };
-            let keys: usize = number(next());
-            let lock = next();
-            let others: Vec<usize> = (1..keys).filter_map(|_| key_of(next())).collect();
-            let owner = OwnerName::parse(next());
-            let is =
-                |known: &Script| script == known.sha.as_bytes() || script == known.text.as_bytes();
-            for key in others {
-                // a release names an owner for each key
-                let own = is(&RELEASE).then(|| OwnerName::parse(next()));
-                asked
-                    .with
-                    .extend(own.unwrap_or(owner).map(|own| (key, own)));
-            }
-            let lease = next();
-            // in the scripts that set a key, the token follows the deadline and the text of the armed key
-            let [_, _, token] = [next(), next(), next()];
-            let ask = if is(&ACQUIRE) {
-                let heals = token.is_empty();
-                Ask::Acquire { heals }
-            } else if is(&ACQUIRE_FAIR) {
-                Ask::Acquire { heals: false }
-            } else if is(&HANDOVER) {
-                for _ in 0..2 + asked.with.len() {
-                    next();
-                }
-                asked.giver = OwnerName::parse(next());
-                asked.adopts = next() == b"1";
-                Ask::HandOver
-            } else if is(&EXTEND) {
-                Ask::Extend
-            } else if is(&RELEASE) || is(&RELEASE_FAIR) {
-                Ask::Release
-            } else if is(&ARM) {
-                Ask::Arm
-            } else {
-                Ask::Other
-            };
-            if let (Some(key), Some(owner)) = (key_of(lock), owner) {
-                asked.lock = Some((key, owner));
-                asked.lease_ms = number(lease);
-                if matches!(ask, Ask::Acquire { .. } | Ask::HandOver) && !token.is_empty() {
-                    asked.tokens.push((counter(lock), number(token)));
-                }
-            }
-            ask
-        }
+        b"EVAL" | b"EVALSHA" => read_call(&mut asked, next),
         _ => Ask::Other,
     };
     asked
+}
+
+/// Reads the call of a script into `asked`. `next` returns its words after the name of the command.
+fn read_call<'w>(asked: &mut Request, mut next: impl FnMut() -> &'w [u8]) -> Ask {
+    let script = next();
+    let is_digest = script.len() == ACQUIRE.sha.len();
+    asked.form = if is_digest { Form::Digest } else { Form::Text };
+    let keys: usize = number(next());
+    let lock = next();
+    let others: Vec<usize> = (1..keys).filter_map(|_| key_of(next())).collect();
+    let owner = OwnerName::parse(next());
+    let is = |known: &Script| script == known.sha.as_bytes() || script == known.text.as_bytes();
+    for key in others {
+        // a release names an owner for each key
+        let own = is(&RELEASE).then(|| OwnerName::parse(next()));
+        asked
+            .with
+            .extend(own.unwrap_or(owner).map(|own| (key, own)));
+    }
+    let lease = next();
+    // in the scripts that set a key, the token follows the deadline and the text of the armed key
+    let [_, _, token] = [next(), next(), next()];
+    let ask = if is(&ACQUIRE) {
+        let heals = token.is_empty();
+        Ask::Acquire { heals }
+    } else if is(&ACQUIRE_FAIR) {
+        Ask::Acquire { heals: false }
+    } else if is(&HANDOVER) {
+        for _ in 0..2 + asked.with.len() {
+            next();
+        }
+        asked.giver = OwnerName::parse(next());
+        asked.adopts = next() == b"1";
+        Ask::HandOver
+    } else if is(&EXTEND) {
+        Ask::Extend
+    } else if is(&RELEASE) || is(&RELEASE_FAIR) {
+        Ask::Release
+    } else if is(&ARM) {
+        Ask::Arm
+    } else {
+        Ask::Other
+    };
+    if let (Some(key), Some(owner)) = (key_of(lock), owner) {
+        asked.lock = Some((key, owner));
+        asked.lease_ms = number(lease);
+        if matches!(ask, Ask::Acquire { .. } | Ask::HandOver) && !token.is_empty() {
+            asked.tokens.push((counter(lock), number(token)));
+        }
+    }
+    ask
 }
 
 fn number<N: core::str::FromStr + Default>(text: &[u8]) -> N {

@@ -4,7 +4,7 @@ use core::ops::Range;
 use core::time::Duration;
 
 use fastrand::Rng;
-use quorlock_simulation::plan::{Fate, Fault, FaultKind, Finish, Network, Plan};
+use quorlock_simulation::plan::{Fate, Fault, FaultKind, Finish, Network, Plan, RareError};
 use quorlock_simulation::sweep::seeds;
 use quorlock_simulation::{Invariant, Profile, Required, Tally, record, run};
 
@@ -419,6 +419,9 @@ fn i14_no_key_is_left_if_leases_outlast_the_run() {
         let sum = sweep(seeds(14_500_000, 2 * SEEDS), |seed| {
             let mut plan = profile.plan(seed);
             plan.settings.max_ttl = LEASE;
+            if seed.is_multiple_of(3) {
+                plan.settings.rare_errors = &[RareError::Dropped, RareError::Hidden];
+            }
             for operation in &mut plan.operations {
                 (operation.ttl, operation.varies_lease) = (LEASE, false);
                 if operation.finish == Finish::Done {

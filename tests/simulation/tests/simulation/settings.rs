@@ -1,11 +1,13 @@
-//! Random plans with settings that no profile has: the defaults of the product, odd timings, many nodes, `fsync`, and clients that
-//! differ.
+//! Random plans with settings that no profile has: the defaults of the product, odd timings, many nodes, `fsync`, rare errors,
+//! and clients that differ.
 
 use core::time::Duration;
 
 use fastrand::Rng;
 use quorlock_core::{Fairness, MAX_NODES, Quorum, Timing};
-use quorlock_simulation::plan::{Ending, Exceptions, Fate, FaultKind, Members, Memory, Plan};
+use quorlock_simulation::plan::{
+    Ending, Exceptions, Fate, FaultKind, Members, Memory, Network, Plan, RareError,
+};
 use quorlock_simulation::sweep::seeds;
 use quorlock_simulation::{Profile, Tally};
 
@@ -128,6 +130,7 @@ fn i18_locks_are_safe_with_any_timing() {
         timing.ping_after = timing.ping_after.max(Duration::from_millis(20));
         settings.limits.channels = random.choice([0, 1, usize::MAX]).unwrap();
         settings.limits.in_flight = random.choice([4, 5, usize::MAX, usize::MAX]).unwrap();
+        settings.limits.locks = random.choice([1, 3, usize::MAX]).unwrap();
         settings.max_handovers = random.choice([0, 1, u32::MAX]);
         settings.probe_delay = random.bool().then_some(Duration::from_millis(5));
         plan.ending = Ending::Stop {
@@ -183,6 +186,17 @@ fn i18_grants_wait_for_the_disks_of_replicas() {
         ("failovers with losses", sum.failovers_that_lose),
     ];
     assert_seen(&seen, 1);
+}
+
+#[test]
+fn i18_proxies_and_permissions_cause_rare_errors() {
+    let sum = sweep_changed(1_900_000, 2 * SEEDS, |plan, random| {
+        plan.settings.rare_errors = &[RareError::Dropped, RareError::Forbidden, RareError::Hidden];
+        if let Network::Varying(weather) = &mut plan.network {
+            weather.error_one_in = random.u64(5..50);
+        }
+    });
+    assert_seen(&[("errors", sum.errors)], 1);
 }
 
 /// `core/docs/changes.md` lets users change these settings client by client.
