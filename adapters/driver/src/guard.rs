@@ -92,6 +92,8 @@ impl Guard {
     ///
     /// If too few nodes answer, this waits until the mark would end, but at most for 10 s and at least for `release_timeout`. It
     /// never waits beyond the validity of the lock. A mark that is sent late lasts up to 2 s, even beyond the end of `span`.
+    ///
+    /// A verified release does not prove that enough nodes have the mark. [`Job::is_marked`](crate::Job::is_marked) checks that.
     pub async fn finish(mut self, span: Duration) -> Release {
         // the holder may have been told of a loss at the very moment of a renewal, so the core may not know of it
         if self.state.read(|it| it.ended.is_some()) {
