@@ -1,5 +1,7 @@
 //! Handles the events of clients, and compares each of them with the true state.
 
+use core::time::Duration;
+
 use quorlock_core::event::{
     AcquireFailed, AcquireFailure, Acquired, ExtendFailed, Extended, LeaseLost, LeaseLostCause,
     Released, Verdict,
@@ -314,12 +316,16 @@ impl World<'_> {
         check_verdict(client, released, facts)
     }
 
-    /// Checks that every quorum has a node that has confirmed the mark of a job, `until` this time or for longer.
+    /// Checks that every quorum has a node that has confirmed the mark of a job, `until` this time or for longer. A
+    /// client promises that only if the mark ends too soon to read it back.
     fn check_mark(&self, client: usize, owner: OwnerName, until: Instant) -> Checked {
         let (nodes, kind, value) = (self.servers.len(), Kind::Mark, until.as_nanos());
         let has_mark = |node: &usize| self.votes.has(*node, Effect { owner, kind, value });
         let marks = (0..nodes).filter(has_mark).count();
-        if marks > self.plan.settings.of(client).spare(nodes) {
+        // the mark lasts up to 1 ms longer than `until`
+        let has_time =
+            self.clients[client].clock.read(self.now) + Duration::from_millis(999) <= until;
+        if has_time || marks > self.plan.settings.of(client).spare(nodes) {
             return Ok(());
         }
         let what =

@@ -18,7 +18,8 @@ pub enum Invariant {
     EveryKeyEnds,
     /// I6: after the faults, clients can lock every key again, and every operation ends by its deadline.
     Progress,
-    /// I7: the verdict on a release is true on the nodes. If a finished job is verified, each quorum has a node with its mark.
+    /// I7: the verdict on a release is true on the nodes. If a job is verified less than a second before the end of its mark,
+    /// each quorum has a node with that mark.
     TrueVerdicts,
     /// I8: a round asks for the lease that the application wants, and no renewal or repair asks for a longer one. A key expires
     /// within the lease of its last renewal; that is not checked on a node whose clock has jumped.
