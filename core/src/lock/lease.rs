@@ -792,6 +792,7 @@ impl Lease {
             }
             // the node may still lack our key, so `on_node_change` must renew early
             Err(CommandError::ConnectionLost) => _ = self.confirmed.remove(node),
+            // a proxy may answer with an error although the repair has worked, but an early report of a loss is safer than a late one
             Ok(_) | Err(_) => _ = self.upkeep.missing.insert(node),
         }
         self.note_keys_end(cx);

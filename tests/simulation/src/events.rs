@@ -13,7 +13,7 @@ use super::client_checks::{
     Belief, Facts, check_failure, check_order, check_problem, check_quorum, check_verdict,
 };
 use super::invariant::{Checked, Invariant};
-use super::plan::Finish;
+use super::plan::{Finish, RareError};
 use super::server::Server;
 use super::trace::Place;
 use super::votes::{Effect, Kind};
@@ -233,7 +233,10 @@ impl World<'_> {
                 participant.clock.read(self.now) + settings.timing.lost_notice >= lost.valid_until
             }
             LeaseLostCause::KeyMissing | LeaseLostCause::Overtaken => {
-                self.servers.iter().filter(holds).count() < settings.needed(self.servers.len())
+                // a client does not count on a repair that was answered with an error
+                settings.rare_errors.contains(&RareError::Hidden)
+                    || self.servers.iter().filter(holds).count()
+                        < settings.needed(self.servers.len())
             }
         };
         if is_true {
