@@ -328,9 +328,10 @@ impl PendingRelease {
     }
 
     /// Whether a node probably has our key. If other nodes decide the round, its grant may come after the start of this release.
-    /// The release does not learn of that answer. But a node that has refused the acquire has a warning.
+    /// The release does not see that grant. So this assumes it, unless the node has recently failed a vote for any key.
     fn has_probably_granted(&self, nodes: &Nodes, node: NodeId) -> bool {
-        self.confirmed.contains(node) || self.needed > 1 && !nodes.has_failed_vote(node)
+        let may_be_late = self.needed > 1 && !self.is_of_waiter();
+        self.confirmed.contains(node) || may_be_late && !nodes.has_failed_vote(node)
     }
 
     /// Whether a node no longer needs the release: it has never granted the lock, there is no next owner, and even a key that was set

@@ -752,6 +752,17 @@ fn a_closed_client_leaves_the_queues_first() {
     assert_matches!(world.event(), Event::Closed(_));
 }
 
+/// The waiter has no key, so the caller must not be told that the nodes may keep one.
+#[test]
+fn nodes_that_keep_only_a_place_are_not_unconfirmed() {
+    let (mut world, _, _) = waiting(3);
+    world.set.close(world.now, Instant::NEVER);
+    let leave = world.command(Operation::Release);
+    failure(world.event());
+    world.answer_all(&leave, &failed("NOPERM no permissions to run 'del'"));
+    assert_matches!(world.event(), Event::Closed(it) if it.unconfirmed.is_empty());
+}
+
 /// Two nodes refused the round that won. The release also removes the waiter's places there.
 #[test]
 fn a_release_leaves_every_queue() {

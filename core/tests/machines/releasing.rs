@@ -1960,7 +1960,7 @@ fn a_release_that_is_refused_for_good_is_not_confirmed() {
 
 /// The answer of node 0 to the acquire comes before the round is lost, or after the release has begun.
 #[test]
-fn a_key_that_may_not_be_deleted_stays_only_if_it_was_granted() {
+fn a_key_that_may_not_be_deleted_stays_unless_the_node_has_refused_the_acquire() {
     for (is_late, vote, unconfirmed) in [
         (false, Said::Done, nodes(&[0])),
         (true, Said::Done, nodes(&[0])),
