@@ -230,8 +230,8 @@ impl Locks {
     /// `release_timeout`. It never waits beyond the validity of the lock. A mark that is sent late lasts up to 2 s, even beyond
     /// the end of `span`.
     ///
-    /// [`Verified`](crate::event::Verdict::Verified) does not prove that enough nodes have the mark, if it still lasts for a second
-    /// or more. Check that with [`inspect`](Self::inspect).
+    /// If the mark lasts for another second or more, [`Verified`](crate::event::Verdict::Verified) does not prove that enough nodes
+    /// have it. Check that with [`inspect`](Self::inspect).
     ///
     /// The nodes keep a mark under the key, for at most [`Ttl::MAX`]. Nodes that lose their keys lose the mark as well.
     ///

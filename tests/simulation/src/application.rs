@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use quorlock_core::{
-    AcquireRequest, Detached, FencingToken, Keys, LockId, NodeSet, RequestError, Ttl, Wait,
+    AcquireRequest, Detached, FencingToken, Keys, Limits, LockId, NodeSet, RequestError, Ttl, Wait,
 };
 
 use super::client::{Stage, Wanted};
@@ -31,7 +31,8 @@ impl World<'_> {
         request.auto_extend = operation.auto_extend;
         request.adopts = operation.adopts;
         let asked = core.acquire(now, request);
-        if !must && matches!(asked, Err(RequestError::TooManyLocks { .. })) {
+        let is_limited = self.plan.settings.limits.locks < Limits::DEFAULT.locks;
+        if is_limited && matches!(asked, Err(RequestError::TooManyLocks { .. })) {
             return self.settle(client);
         }
         let lock = asked.expect("a request that can be asked for");

@@ -217,7 +217,7 @@ impl World<'_> {
         }
     }
 
-    /// Checks that a client does not give up a lock that it could keep.
+    /// Checks that the reported cause of a loss is true.
     fn check_loss(&self, client: usize, lost: &LeaseLost) -> Checked {
         let (participant, settings) = (&self.clients[client], self.plan.settings.of(client));
         let wanted = participant.wanted.iter().find(|it| it.lock == lost.lock);
@@ -319,7 +319,7 @@ impl World<'_> {
         check_verdict(client, released, facts)
     }
 
-    /// Checks that every quorum has a node that has confirmed the mark of a job, `until` this time or for longer. A
+    /// Checks that every quorum has a node that has confirmed the mark of a job. The mark must not end before `until`. A
     /// client promises that only if the mark ends too soon to read it back.
     fn check_mark(&self, client: usize, owner: OwnerName, until: Instant) -> Checked {
         let (nodes, kind, value) = (self.servers.len(), Kind::Mark, until.as_nanos());

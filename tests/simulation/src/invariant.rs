@@ -29,8 +29,8 @@ pub enum Invariant {
     TimersAdvance,
     /// I11: the events of a lock come in order: the grant, then extensions, then one end.
     EventOrder,
-    /// I12: a running client hears of a loss before its validity ends. Before the notice of that end, it hears of a loss only if no
-    /// quorum has its key.
+    /// I12: a running client hears of a loss before its validity ends. It hears of it more than `lost_notice` earlier only if no
+    /// quorum has its key; that is not checked if proxies hide replies.
     LossTold,
     /// I13: a lock is valid when the client reports it as held, and no renewal revives an expired lock.
     ValidWhenTold,

@@ -346,7 +346,7 @@ impl World<'_> {
         executed
     }
 
-    /// Notes the leases and tokens that a node has set with this `code`, and whether enough replicas have them.
+    /// Notes the leases and tokens that a node has set, and whether enough replicas have them. `code` is its answer.
     fn note_votes(&mut self, connection: usize, request: &Request, code: Option<i64>) {
         let (it, settings) = (&mut self.connections[connection], &self.plan.settings);
         let now = self.clients[it.client].clock.read(self.now);

@@ -58,7 +58,8 @@ impl Terms {
             Err(Invariant::AllOrNone.broken("a client asks for other keys than its application"))
         } else if self.lease_ms > wanted.lease_ms {
             let (one, other) = (self.lease_ms, wanted.lease_ms);
-            let what = format!("a client confuses leases of {one} and {other} ms");
+            let what =
+                format!("the leases of a client and its application differ: {one} and {other} ms");
             Err(Invariant::DeadHoldersFree.broken(what))
         } else {
             Ok(())
