@@ -35,8 +35,20 @@ async fn main() -> Result<(), Box<dyn Error>> {
         connections.push((node, connection));
     }
     let client = quorlock_redis::builder(connections)?.build()?;
-    let key = Path::new(&file).file_name().ok_or("give a file")?;
+    let result = count(&client, &file, times, hold, lease).await;
+    // also after an error: the connections of redis-rs end with the runtime, and a release would be lost
+    client.close(Duration::from_secs(1)).await;
+    result
+}
 
+async fn count(
+    client: &quorlock_redis::Client,
+    file: &str,
+    times: u32,
+    hold: Duration,
+    lease: Duration,
+) -> Result<(), Box<dyn Error>> {
+    let key = Path::new(file).file_name().ok_or("give a file")?;
     let mut done = 0;
     while done < times {
         let guard = client
@@ -44,7 +56,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             .ttl(lease)
             .acquire()
             .await?;
-        let number: u64 = match fs::read_to_string(&file) {
+        let number: u64 = match fs::read_to_string(file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
             text => text?.trim().parse()?,
         };
@@ -53,7 +65,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             // a crash must not leave an empty file
             let new = format!("{file}.{}", guard.owner());
             fs::write(&new, format!("{}\n", number + 1))?;
-            fs::rename(new, &file)?;
+            fs::rename(new, file)?;
             done += 1;
         } else {
             let left = guard
@@ -68,6 +80,5 @@ async fn main() -> Result<(), Box<dyn Error>> {
             return Err("the lock was lost: the number may be wrong".into());
         }
     }
-    client.close(Duration::from_secs(1)).await;
     Ok(())
 }
