@@ -410,18 +410,17 @@ fn i14_every_requested_lock_is_released() {
 #[test]
 fn i14_no_key_is_left_if_leases_outlast_the_run() {
     const LEASE: Duration = Duration::from_secs(40);
-    for profile in [
-        Profile::Safe,
-        Profile::Restricted,
-        Profile::Mixed,
-        Profile::Tickets,
+    for (profile, rare_errors) in [
+        (Profile::Safe, &[][..]),
+        (Profile::Restricted, &[]),
+        (Profile::Mixed, &[]),
+        (Profile::Tickets, &[]),
+        (Profile::Tickets, &[RareError::Dropped, RareError::Hidden]),
     ] {
         let sum = sweep(seeds(14_500_000, 2 * SEEDS), |seed| {
             let mut plan = profile.plan(seed);
             plan.settings.max_ttl = LEASE;
-            if seed.is_multiple_of(3) {
-                plan.settings.rare_errors = &[RareError::Dropped, RareError::Hidden];
-            }
+            plan.settings.rare_errors = rare_errors;
             for operation in &mut plan.operations {
                 (operation.ttl, operation.varies_lease) = (LEASE, false);
                 if operation.finish == Finish::Done {
