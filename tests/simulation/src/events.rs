@@ -269,6 +269,7 @@ impl World<'_> {
         let Some(wanted) = self.clients[client].forget(released.lock) else {
             return Ok(());
         };
+        let needed = self.plan.settings.of(client).needed(self.servers.len());
         let owner = wanted.grant.map(|it| OwnerName::of(it.owner));
         if let Some(owner) = owner {
             let nodes = released.report.confirmed().iter();
@@ -284,7 +285,6 @@ impl World<'_> {
                 self.rounds.check_deleted(owner, nodes)?;
                 let was_held = wanted.stage == Stage::Released { lost: false };
                 if was_held && released.verdict == Verdict::ExpiredEarlier {
-                    let needed = self.plan.settings.of(client).needed(self.servers.len());
                     self.rounds.check_expired(owner, needed)?;
                 }
             }
@@ -310,7 +310,7 @@ impl World<'_> {
             held && !is_late && !has_released_copy && !server.may_have_old_keys(self.now)
         };
         let facts = Facts {
-            needed: self.plan.settings.of(client).needed(self.servers.len()),
+            needed,
             holding: self.servers.iter().filter(holds).count(),
             lost: wanted.stage == Stage::Released { lost: true },
             broken: wanted.broken,

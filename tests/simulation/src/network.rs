@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use bytes::BytesMut;
 use quorlock_core::{Conn, NodeId};
 use quorlock_embedded::ConnectionId;
+use quorlock_resp::encode;
 
 use super::client::Peer;
 use super::clock::nanos;
@@ -313,7 +314,7 @@ impl World<'_> {
         let deleted = server.released_by(self.now, request);
         let executed = match rare.map(RareError::text).or(error) {
             Some(error) if rare == Some(RareError::Hidden) => {
-                output.extend_from_slice(format!("-{error}\r\n").as_bytes());
+                encode::error(output, error.as_bytes());
                 server.execute(self.now, session, request, input, &mut BytesMut::new())
             }
             Some(error) => server.refuse(self.now, request, error, input, output),
@@ -322,7 +323,8 @@ impl World<'_> {
         if matches!(rare, Some(RareError::Dropped | RareError::Hidden)) {
             self.clients[it.client].doubt(it.conn.node());
         }
-        if let (Ask::Acquire { .. } | Ask::HandOver, Some((_, owner))) = (request.ask, request.lock)
+        if request.ask.sets_key()
+            && let Some((_, owner)) = request.lock
         {
             let granted = executed.code == Some(1);
             let young = server.is_young(self.now);

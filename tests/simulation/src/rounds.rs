@@ -97,7 +97,7 @@ impl Rounds {
         let Some((_, owner)) = request.lock else {
             return;
         };
-        if matches!(request.ask, Ask::Acquire { .. } | Ask::HandOver) {
+        if request.ask.sets_key() {
             self.of(owner).asked = Terms::of(request);
         }
         let given_back = if self.clustered { u64::MAX } else { 1 << node };

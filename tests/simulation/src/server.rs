@@ -228,7 +228,9 @@ impl Server {
         let code = wire::code(&output[answered..]);
         if let (Form::Fsync, Some(replicas)) = (request.form, code) {
             output.truncate(answered);
-            output.extend_from_slice(format!("*2\r\n:1\r\n:{replicas}\r\n").as_bytes());
+            encode::array(output, 2);
+            encode::integer(output, 1);
+            encode::integer(output, replicas);
         }
         // the handshake expects `NOSCRIPT`
         let is_trial = |refusal: &&str| request.ask == Ask::Other && *refusal == wire::NO_SCRIPT;
@@ -293,7 +295,7 @@ impl Server {
         output: &mut BytesMut,
     ) -> Executed {
         input.clear();
-        output.extend_from_slice(format!("-{error}\r\n").as_bytes());
+        encode::error(output, error.as_bytes());
         let is_own = |(key, owner)| self.holder(now, key) == Some(owner);
         Executed {
             code: None,

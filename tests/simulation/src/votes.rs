@@ -48,7 +48,7 @@ impl Effect {
             (owner, Kind::Renewal, validity)
         } else if (request.ask, owner) == (Ask::HandOver, OwnerName::DONE) {
             (request.giver?, Kind::Mark, lease)
-        } else if matches!(request.ask, Ask::Acquire { .. } | Ask::HandOver) {
+        } else if request.ask.sets_key() {
             (owner, Kind::Grant, validity)
         } else {
             return None;

@@ -93,6 +93,13 @@ pub(super) enum Ask {
     Wait { replicas: i64 },
 }
 
+impl Ask {
+    /// Whether the request may give its owner the keys of a lock.
+    pub(super) const fn sets_key(self) -> bool {
+        matches!(self, Self::Acquire { .. } | Self::HandOver)
+    }
+}
+
 /// How a request is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
@@ -277,7 +284,7 @@ fn read_call<'w>(asked: &mut Request, mut next: impl FnMut() -> &'w [u8]) -> Ask
     if let (Some(key), Some(owner)) = (key_of(lock), owner) {
         asked.lock = Some((key, owner));
         asked.lease_ms = number(lease);
-        if matches!(ask, Ask::Acquire { .. } | Ask::HandOver) && !token.is_empty() {
+        if ask.sets_key() && !token.is_empty() {
             asked.tokens.push((counter(lock), number(token)));
         }
     }
