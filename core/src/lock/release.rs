@@ -318,7 +318,7 @@ impl PendingRelease {
                     if error.is_unknown() && self.is_outdated_on(now, nodes, node) => {}
                 ErrorKind::NoScript | ErrorKind::Transient => self.pause(node, now),
                 // the node will never execute the release, so the key stays until it expires
-                ErrorKind::Permanent if self.has_probably_granted(nodes, node) => {
+                ErrorKind::Permanent if self.may_keep_key(nodes, node) => {
                     nodes.note_unconfirmed(node, self.keys_end);
                 }
                 ErrorKind::Permanent => {}
@@ -327,11 +327,11 @@ impl PendingRelease {
         false
     }
 
-    /// Whether a node probably has our key. If other nodes decide the round, its grant may come after the start of this release.
-    /// The release does not see that grant. So this assumes it, unless the node has recently failed a vote for any key.
-    fn has_probably_granted(&self, nodes: &Nodes, node: NodeId) -> bool {
-        let may_be_late = self.needed > 1 && !self.is_of_waiter();
-        self.confirmed.contains(node) || may_be_late && !nodes.has_failed_vote(node)
+    /// Whether a node that refuses the release may have our key. Its grant may have come after the start of this release, which
+    /// does not see it. So this assumes a grant, unless the node has permanently refused an acquire since we asked it.
+    fn may_keep_key(&self, nodes: &Nodes, node: NodeId) -> bool {
+        let may_have_granted = !nodes.has_rejected_since(node, self.window.from);
+        self.confirmed.contains(node) || may_have_granted && !self.is_of_waiter()
     }
 
     /// Whether a node no longer needs the release: it has never granted the lock, there is no next owner, and even a key that was set

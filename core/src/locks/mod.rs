@@ -588,13 +588,8 @@ impl Locks {
             RoundAnswer::RaiseCounter(Err(error))
             | RoundAnswer::Script(Err(error))
             | RoundAnswer::Set(Err(error)) => {
-                let has_other_voters =
-                    !self.cx.topology.is_cluster() && self.cx.nodes.members.len() > 1;
-                // without other voters, the request fails and reports a permanent error
-                if let CommandError::Refused(error) = error
-                    && (has_other_voters || error.kind() != ErrorKind::Permanent)
-                {
-                    self.cx.warn_of_refusal(node, error);
+                if let CommandError::Refused(error) = error {
+                    self.cx.note_refused_vote(node, error);
                 }
             }
             &RoundAnswer::Script(Ok(AcquireReply::TooFewReplicas { got, wanted })) => {

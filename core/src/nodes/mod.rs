@@ -104,6 +104,8 @@ pub(crate) struct NodeEntry {
     last_error: Option<ServerError>,
     /// The warning about a vote that has failed, and the time of that vote.
     failed_vote: Option<(Warning, Instant)>,
+    /// When the node last refused an acquire with a permanent error.
+    rejected_at: Option<Instant>,
     /// Since when a waiter has expected the next message of this node.
     message_due: Instant,
     /// The client has given up sending a release or a mark to this node. Until this time, the node may keep our key or lack the mark.
@@ -402,6 +404,19 @@ impl Nodes {
     pub(crate) fn has_failed_vote(&self, node: NodeId) -> bool {
         let entry = self.entries.get(node.index());
         entry.is_some_and(|it| it.failed_vote.is_some())
+    }
+
+    /// Notes that a node has refused an acquire with a permanent error.
+    pub(crate) fn note_rejection(&mut self, now: Instant, node: NodeId) {
+        if let Some(entry) = self.entries.get_mut(node.index()) {
+            entry.rejected_at = Some(now);
+        }
+    }
+
+    /// Whether a node has refused an acquire of any key with a permanent error, at this time or later.
+    pub(crate) fn has_rejected_since(&self, node: NodeId, since: Instant) -> bool {
+        let entry = self.entries.get(node.index());
+        entry.is_some_and(|it| it.rejected_at >= Some(since))
     }
 
     /// A waiter expects a message from this node. Returns how long waiters have expected one without getting it.

@@ -1987,6 +1987,38 @@ fn a_key_that_may_not_be_deleted_stays_unless_the_node_has_refused_the_acquire()
     }
 }
 
+/// The only node answers the acquire after the caller has cancelled it. It has refused an earlier lock with `earlier`.
+#[test]
+fn closing_names_a_node_that_grants_a_cancelled_lock_and_may_not_delete_it() {
+    let forbidden = || failed("NOPERM no permissions to access a key");
+    for (earlier, vote, unconfirmed) in [
+        (None, Said::Done, nodes(&[0])),
+        (Some(failed("OOM out of memory")), Said::Done, nodes(&[0])),
+        (Some(forbidden()), Said::Done, nodes(&[0])),
+        (None, forbidden(), nodes(&[])),
+    ] {
+        let mut world = World::new(1);
+        if let Some(error) = earlier {
+            world.acquire(Wait::Try);
+            let acquire = world.command(Operation::Acquire);
+            world.answer(0, &acquire, error);
+            failure(world.event());
+            if let Some(release) = world.next_command() {
+                world.answer(0, &release, Said::Missing);
+            }
+            world.run_to(1);
+        }
+        let lock = world.acquire(Wait::Try);
+        let acquire = world.command(Operation::Acquire);
+        world.set.cancel(world.now, lock);
+        let release = world.command(Operation::Release);
+        world.answer(0, &acquire, vote);
+        world.answer(0, &release, failed("NOPERM no permissions to run 'del'"));
+        world.set.close(world.now, Instant::NEVER);
+        assert_eq!(world.event(), Event::Closed(Closed { unconfirmed }));
+    }
+}
+
 /// Node 2 has not granted the lock. Its answer to a renewal or a repair shows that it has our key.
 #[test]
 fn closing_names_a_node_that_got_the_key_later_and_may_not_delete_it() {
