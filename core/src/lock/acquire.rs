@@ -41,11 +41,11 @@ use core::time::Duration;
 use super::adoption::{self, Adoption};
 use super::context::{Context, Validity};
 use super::counters::Counters;
-use super::failure_streak::PAUSE_AFTER_STREAK;
 use super::fairness::{FairQueue, Places, WaiterId};
 use super::history::History;
 use super::next_owner::NextOwner;
 use super::release::PendingRelease;
+use super::repeated_failures::PAUSE_AFTER_FAILURES;
 use super::round::{Round, RoundAnswer, SplitVote, Vote};
 use super::split_vote::{self, MAX_KEPT, SplitStep};
 use crate::cluster::redirect::RedirectTarget;
@@ -871,7 +871,7 @@ impl Acquisition {
         }
     }
 
-    /// If failed nodes have made this round lose and other clients may still win, adds the round to the failure streak of its keys.
+    /// If failed nodes have made this round lose and other clients may still win, records that for the keys of the lock.
     /// After a loss through failed nodes, a fair waiter gives up its places if it keeps failing, or if it has got a permanent error.
     fn let_others_pass(&mut self, cx: &mut Context, round: &Round) {
         let history = self.history();
@@ -1053,7 +1053,7 @@ impl Acquisition {
                     plan.no_quorum = !keeps_failing;
                     plan.at = if keeps_failing {
                         // the new connection releases the last round's key only now, so other clients have had no chance yet
-                        cx.now + cx.random.jitter(PAUSE_AFTER_STREAK)
+                        cx.now + cx.random.jitter(PAUSE_AFTER_FAILURES)
                     } else {
                         cx.now
                     };

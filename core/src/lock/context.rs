@@ -6,10 +6,10 @@ use core::time::Duration;
 
 use super::backlog::{Backlog, Renewals};
 use super::contention::MAX_RIVALS;
-use super::failure_streak::FailureStreaks;
 use super::fairness::Places;
 use super::next_owner::HandoverResult;
 use super::release::PendingRelease;
+use super::repeated_failures::RepeatedFailures;
 use super::round::{AcquireWindow, Round};
 use crate::cluster::redirect::{RedirectTarget, Redirects};
 use crate::cluster::topology::Topology;
@@ -65,7 +65,7 @@ pub(crate) struct Context {
     pub(crate) events: VecDeque<Event>,
     /// The duration of the last round that won or led to a pause. Its wait for connections does not count.
     pub(crate) round_took: Duration,
-    pub(super) failures: FailureStreaks,
+    pub(super) failures: RepeatedFailures,
     /// A server's clock may reach the deadline of a command this much later than ours.
     deadline_margin: Duration,
     /// How many owners were created. Each round has a new one.
@@ -107,7 +107,7 @@ impl Context {
             commands: VecDeque::new(),
             events: VecDeque::new(),
             round_took: Duration::ZERO,
-            failures: FailureStreaks::default(),
+            failures: RepeatedFailures::default(),
             deadline_margin: config.drift.over(ping_after.saturating_add(round)),
             owners: 0,
             last_us: 0,

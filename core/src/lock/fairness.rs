@@ -7,7 +7,7 @@
 //! Places are ordered by the times of the requests, and not by the order in which a node gets them. Otherwise, each of three
 //! waiters could be first on some of five nodes, and none would get a quorum. If the place of a waiter has ended, it gets the
 //! same place when it asks again. A waiter moves back only if it is [slow](super::slow_waiter) or [keeps
-//! failing](super::failure_streak).
+//! failing](super::repeated_failures).
 
 use core::time::Duration;
 

@@ -7,14 +7,14 @@
 //! ```
 //!
 //! If too few nodes vote, the lock pauses for up to a second, or until a quorum is back. If nodes fail during the rounds, the pause
-//! grows from round to round. After [some seconds](super::failure_streak) of that, it is up to a second too.
+//! grows from round to round. After [some seconds](super::repeated_failures) of that, it is up to a second too.
 
 use core::time::Duration;
 
 use super::acquire::{Acquisition, Next, RetryPlan, State};
 use super::adoption;
 use super::context::Context;
-use super::failure_streak::PAUSE_AFTER_STREAK;
+use super::repeated_failures::PAUSE_AFTER_FAILURES;
 use super::round::{Round, Vote};
 use super::split_vote::{MAX_KEPT, RIVAL_WINDOW};
 use crate::event::AcquireFailure;
@@ -65,7 +65,7 @@ impl Acquisition {
         let blocked_on = round.blocked_on();
         let no_quorum = reason == AcquireFailure::Unreachable && !round.redirects.any();
         let mut at = if self.keeps_failing(cx, round.started) {
-            cx.now + cx.random.jitter(PAUSE_AFTER_STREAK)
+            cx.now + cx.random.jitter(PAUSE_AFTER_FAILURES)
         } else if no_quorum && cx.lacks_quorum(&self.request.keys) {
             cx.now + cx.random.jitter(PAUSE_WITHOUT_QUORUM)
         } else {

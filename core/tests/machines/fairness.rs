@@ -452,7 +452,7 @@ fn a_waiter_moves_back_if_errors_or_missing_replicas_last_for_a_round_timeout() 
         let (mut world, _, _) = waiting(3);
         world.down(2);
         let (mut round, _) = next_round(&mut world);
-        // the second streak begins anew, because the waiter has had no such failure for a while
+        // the count begins anew, because the waiter has had no such failure for a while
         for _ in 0..2 {
             let began = world.now;
             while world.now < began + limit {
@@ -470,7 +470,7 @@ fn a_waiter_moves_back_if_errors_or_missing_replicas_last_for_a_round_timeout() 
 }
 
 #[test]
-fn a_new_waiter_goes_on_with_the_streak_of_its_key_until_that_is_won() {
+fn a_new_waiter_inherits_the_failed_rounds_of_its_key_until_that_is_won() {
     // the key that the client wins in between, the key of the new waiter, and whether that moves back after its first failure
     for (won, wanted, expected) in [
         (None, "key", true),
@@ -541,7 +541,7 @@ fn run_with_failures(
 
 /// The other key may be the reason why that lock keeps failing.
 #[test]
-fn a_waiter_does_not_share_the_streak_of_a_lock_with_more_keys() {
+fn a_waiter_does_not_share_the_failed_rounds_of_a_lock_with_more_keys() {
     let (mut world, _, name) = waiting(3);
     world.down(2);
     world.acquire_all(&["key", "other"], Wait::Forever);
@@ -553,7 +553,7 @@ fn a_waiter_does_not_share_the_streak_of_a_lock_with_more_keys() {
 }
 
 #[test]
-fn the_streak_of_a_cancelled_waiter_leaves_room_for_the_next_one() {
+fn the_failed_rounds_of_a_cancelled_waiter_leave_room_for_the_next_one() {
     let mut config = fair(3);
     config.limits.locks = 1;
     let mut world = world_of(&config);
@@ -583,7 +583,7 @@ fn adopt(world: &mut World) -> LockId {
 
 /// The key of the detached owner blocks other clients anyway, so the adoption is not in their way.
 #[test]
-fn an_adoption_adds_nothing_to_the_streak_of_its_key() {
+fn an_adoption_adds_nothing_to_the_failed_rounds_of_its_key() {
     let mut world = world_of(&fair(3));
     world.down(2);
     let adoption = adopt(&mut world);
@@ -611,7 +611,7 @@ fn an_adoption_adds_nothing_to_the_streak_of_its_key() {
 
 /// Any other request would pause after the new connection. But an adoption has only one lease of time.
 #[test]
-fn an_adoption_does_not_pause_for_the_streak_of_another_waiter() {
+fn an_adoption_does_not_pause_for_the_failed_rounds_of_another_waiter() {
     let (mut world, waiter, _) = waiting(3);
     world.down(2);
     let (mut round, _) = next_round(&mut world);
