@@ -1,6 +1,6 @@
 //! The decoder for replies. It returns them borrowed or owned.
 
-use bytes::{Buf, BytesMut};
+use bytes::BytesMut;
 
 use crate::error::DecodeError;
 use crate::frame::Frame;
@@ -54,11 +54,7 @@ impl Decoder {
         reason = "a function call takes half as long as reading a short reply"
     )]
     pub fn decode<'a>(&'a mut self, input: &'a [u8]) -> Result<Option<Reply<'a>>, DecodeError> {
-        let single = match self.scanner.tiny(input) {
-            Some(tiny) => Some(tiny),
-            None => self.scanner.single(input),
-        };
-        let (len, entries, root) = match single {
+        let (len, entries, root) = match self.scanner.single(input) {
             Some(single) => (single.len, &[][..], single.entry),
             None => match self.scanner.advance(input) {
                 Some(len) => (len, self.scanner.tape(), TapeEntry::NULL),
@@ -74,17 +70,6 @@ impl Decoder {
     /// The bytes are not RESP, or exceed a limit. `input` is unchanged.
     #[inline]
     pub fn decode_frame(&mut self, input: &mut BytesMut) -> Result<Option<Frame>, DecodeError> {
-        match self.scanner.tiny(input) {
-            Some(tiny) => {
-                input.advance(tiny.len);
-                Ok(Some(Frame::tiny(tiny.entry)))
-            }
-            None => self.decode_larger_frame(input),
-        }
-    }
-
-    #[inline]
-    fn decode_larger_frame(&mut self, input: &mut BytesMut) -> Result<Option<Frame>, DecodeError> {
         if let Some(single) = self.scanner.single(input) {
             return Ok(Some(Frame::single(single.entry, input, single.len)));
         }

@@ -8,16 +8,16 @@ use bytes::{Buf, Bytes, BytesMut};
 use crate::error::DecodeError;
 use crate::iter::Pairs;
 use crate::reply::Reply;
-use crate::scan::Scanner;
+use crate::scan::{Scanner, word};
 use crate::tape::{Tag, TapeEntry};
 use crate::value::Value;
 
 /// A reply that owns its bytes, from [`Decoder::decode_frame`](crate::Decoder::decode_frame). Two frames are equal if their
 /// values and [attributes](Self::attributes) are, even if they were sent in different forms.
 ///
-/// A frame is 16 bytes long and cheap to move. The frame of an empty array needs no allocation. Nor do OK, `_`, `$-1` and most small
-/// integers, unless they arrive in pieces or one of the limits `bulk`, `line` and `frame` is 1,024 or less. Other short replies are
-/// copied, so that they do not keep the whole read buffer alive. A long reply shares the received bytes.
+/// A frame is 16 bytes long and cheap to move. The frame of an empty array needs no allocation. Nor do OK, `_`, `$-1` and integers
+/// from -9,999 to 99,999, unless they arrive in pieces or one of the limits `bulk`, `line` and `frame` is 1,024 or less. Other short
+/// replies are copied, so that they do not keep the whole read buffer alive. A long reply shares the received bytes.
 #[derive(Clone)]
 pub struct Frame {
     content: Content,
@@ -25,8 +25,12 @@ pub struct Frame {
 
 #[derive(Clone)]
 enum Content {
-    /// A value from [`Scanner::tiny`], or an empty array. Its bytes follow from the value.
-    Tiny(TapeEntry),
+    Ok,
+    /// `_`.
+    Null,
+    /// `$-1`.
+    NullBulk,
+    EmptyArray,
     /// An integer of up to five characters. The bytes begin with its line.
     Integer(i32, [u8; 8]),
     Single(Box<Single>),
@@ -36,6 +40,9 @@ enum Content {
 
 // A `Result<Option<Frame>>` is just as short, so it is cheap to return.
 const _: () = assert!(size_of::<Result<Option<Frame>, DecodeError>>() == 16);
+
+const OK: &[u8] = b"+OK\r\n";
+const NULL: &[u8] = b"_\r\n";
 
 /// The most values and bytes of a short reply. Each short reply fills arrays of these lengths, so higher limits would be slower.
 const SHORT_ENTRIES: usize = 6;
@@ -69,30 +76,27 @@ struct Long {
 }
 
 impl Frame {
-    #[inline]
-    pub(crate) const fn tiny(entry: TapeEntry) -> Self {
-        Self {
-            content: Content::Tiny(entry),
-        }
-    }
-
     /// Takes the first `len` bytes of `input`, which are a single value.
     #[inline]
     pub(crate) fn single(entry: TapeEntry, input: &mut BytesMut, len: usize) -> Self {
-        if entry.tag == Tag::Integer
-            && let Some(&bytes) = input.first_chunk().filter(|bytes| len <= bytes.len())
+        let content = if entry.tag == Tag::Integer
+            && len <= word::WIDTH
             && let Ok(number) = i32::try_from(entry.value.cast_signed())
         {
-            input.advance(len);
-            let content = Content::Integer(number, bytes);
-            return Self { content };
-        }
-        let Some(single) = Single::new(entry, input, len) else {
+            Content::Integer(number, word::load_at(input, 0).to_le_bytes())
+        } else if entry.tag == Tag::Null && len == NULL.len() {
+            Content::Null
+        } else if entry.tag == Tag::Null {
+            Content::NullBulk
+        } else if entry.tag == Tag::Simple && input.starts_with(OK) {
+            Content::Ok
+        } else if let Some(single) = Single::new(entry, input, len) {
+            Content::Single(single)
+        } else {
             let content = Content::Long(Box::new(Long::new(&[entry], input, len)));
             return Self { content };
         };
         input.advance(len);
-        let content = Content::Single(single);
         Self { content }
     }
 
@@ -105,7 +109,8 @@ impl Frame {
             && entry.tag == Tag::Array
         {
             input.advance(len);
-            return Self::tiny(entry);
+            let content = Content::EmptyArray;
+            return Self { content };
         }
         let content = match Short::new(scanner, input, len) {
             Some(short) => {
@@ -121,11 +126,12 @@ impl Frame {
     #[inline]
     #[must_use]
     pub fn as_reply(&self) -> Reply<'_> {
+        let fixed = |bytes: &'static [u8], entry| Reply::new(bytes, bytes.len(), &[], entry);
         match &self.content {
-            Content::Tiny(entry) => {
-                let bytes = tiny_bytes(*entry);
-                Reply::new(bytes, bytes.len(), &[], *entry)
-            }
+            Content::Ok => fixed(OK, TapeEntry::text(Tag::Simple, 1, 2)),
+            Content::Null => fixed(NULL, TapeEntry::NULL),
+            Content::NullBulk => fixed(b"$-1\r\n", TapeEntry::NULL),
+            Content::EmptyArray => fixed(b"*0\r\n", TapeEntry::scalar(Tag::Array, 0)),
             Content::Integer(number, bytes) => {
                 let entry = TapeEntry::scalar(Tag::Integer, i64::from(*number).cast_unsigned());
                 let end = bytes.iter().position(|byte| *byte == b'\n');
@@ -248,23 +254,6 @@ impl Long {
             bytes,
             entries,
             root,
-        }
-    }
-}
-
-/// The bytes of a tiny value. The null of RESP3 has the value 1, and that of RESP2 has 0.
-#[inline]
-fn tiny_bytes(entry: TapeEntry) -> &'static [u8] {
-    const DIGITS: &[u8; 40] = b":0\r\n:1\r\n:2\r\n:3\r\n:4\r\n:5\r\n:6\r\n:7\r\n:8\r\n:9\r\n";
-    match (entry.tag, entry.value) {
-        (Tag::Array, _) => b"*0\r\n",
-        (Tag::Simple, _) => b"+OK\r\n",
-        (Tag::Null, 0) => b"$-1\r\n",
-        (Tag::Null, _) => b"_\r\n",
-        (_, digit) => {
-            let digit = usize::try_from(digit).unwrap_or(usize::MAX);
-            let line = DIGITS.as_chunks::<4>().0.get(digit);
-            line.map_or(&[], |line| line.as_slice())
         }
     }
 }

@@ -44,7 +44,7 @@ impl Tag {
 /// |---|---|---|
 /// | text | length of the text | position of the text in the frame |
 /// | integer, boolean, double | 0 | its bits |
-/// | null | 0 | 2 for `*-1`, 1 for a `_` from `Scanner::tiny`, otherwise 0 |
+/// | null | 0 | 1 for `*-1`, otherwise 0 |
 /// | array or map, complete | number of children | number of all entries below it |
 /// | array or map, incomplete | number of children | see [`TapeEntry::opened`] |
 ///
@@ -64,7 +64,7 @@ impl TapeEntry {
     pub(crate) const NULL: Self = Self::scalar(Tag::Null, 0);
 
     /// `*-1`. A proxy must not pass it on as a null string.
-    pub(crate) const NULL_ARRAY: Self = Self::scalar(Tag::Null, 2);
+    pub(crate) const NULL_ARRAY: Self = Self::scalar(Tag::Null, 1);
 
     #[inline]
     pub(crate) const fn scalar(tag: Tag, bits: u64) -> Self {

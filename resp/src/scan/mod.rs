@@ -8,7 +8,7 @@ mod nest;
 mod short;
 mod token;
 mod usual;
-mod word;
+pub(crate) mod word;
 
 use self::nest::Nest;
 use self::short::ShortReader;
@@ -24,8 +24,7 @@ pub(crate) struct Scanner {
     limits: DecodeLimits,
     /// Whether the limits are so high that no text of a [usual] form can exceed them.
     roomy: bool,
-    /// Whether `tiny` and `single` may read the next frame: no frame is half read, there is no error, and `roomy` is
-    /// true.
+    /// Whether `single` may read the next frame: no frame is half read, there is no error, and `roomy` is true.
     fresh: bool,
     nest: Nest,
     /// The position of the next value.
@@ -104,22 +103,8 @@ impl Scanner {
         }
     }
 
-    /// Reads a frame that is `OK`, a null or a single digit. It does not write to the tape.
-    #[inline(always)]
-    #[expect(
-        clippy::inline_always,
-        reason = "a function call takes a third as long as the whole function"
-    )]
-    pub(crate) fn tiny(&mut self, input: &[u8]) -> Option<Usual> {
-        if !self.fresh {
-            return None;
-        }
-        let tiny = usual::tiny(word::load_at(input, 0))?;
-        self.examine(tiny.len);
-        Some(tiny)
-    }
-
-    /// Reads a frame that is an integer, a line of text, or a bulk string of up to 999 bytes. It does not write to the tape.
+    /// Reads a frame that is an integer, a null, a line of text, or a bulk string of up to 999 bytes. It does not write to the
+    /// tape.
     #[inline(always)]
     #[expect(
         clippy::inline_always,
@@ -134,6 +119,7 @@ impl Scanner {
             b'$' => usual::bulk(head, input, 0),
             b':' => usual::integer(head, input, 0),
             b'+' => usual::line(Tag::Simple, head, input, 0),
+            b'_' => usual::null(head),
             b'-' => usual::line(Tag::Error, head, input, 0),
             _ => None,
         }?;

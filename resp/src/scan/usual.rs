@@ -127,39 +127,6 @@ impl Scanner {
     }
 }
 
-/// Recognises `+OK`, `_`, `$-1` and integers of one digit by the first eight bytes of a frame. A lock client mostly reads these,
-/// in random order. So this computes all four cases and selects one: the processor would mispredict half of the branches between
-/// them. The `value` of the entry is 1 for `_` and 0 for `$-1`, so that a `Frame` can give back the original bytes. For `+OK` it
-/// is 1, the position of the text.
-#[inline(always)]
-#[expect(clippy::needless_bitwise_bool, reason = "`||` would be a branch")]
-pub(super) fn tiny(head: u64) -> Option<Usual> {
-    const OK: u64 = u64::from_le_bytes(*b"+OK\r\n\0\0\0");
-    const NIL: u64 = u64::from_le_bytes(*b"$-1\r\n\0\0\0");
-    const NULL: u64 = u64::from_le_bytes(*b"_\r\n\0\0\0\0\0");
-    const ZERO: u64 = u64::from_le_bytes(*b":0\r\n\0\0\0\0");
-
-    let five = head & 0xff_ffff_ffff;
-    let is_ok = five == OK;
-    let is_null = head & 0xff_ffff == NULL;
-    // the digit, if the other bytes are those of `:0`; otherwise a larger number
-    let digit = (head & 0xffff_ffff).wrapping_sub(ZERO).rotate_right(8);
-    let is_integer = digit < 10;
-    if !(is_ok | is_null | is_integer | (five == NIL)) {
-        return None;
-    }
-    let value = select_unpredictable(is_integer, digit, u64::from(is_ok | is_null));
-    let tag = select_unpredictable(is_integer, Tag::Integer, Tag::Null);
-    Some(Usual {
-        entry: TapeEntry {
-            value,
-            len: u32::from(is_ok) * 2,
-            tag: select_unpredictable(is_ok, Tag::Simple, tag),
-        },
-        len: 5 - usize::from(is_integer) - 2 * usize::from(is_null),
-    })
-}
-
 /// Reads a header with one to three digits. Returns the number, and the length including CR LF. It tells one digit from two
 /// without a branch. Both are common and come in random order, so the processor would often mispredict a branch.
 #[inline(always)]

@@ -1,7 +1,7 @@
 //! Functions on words of eight bytes ("SWAR"). They are safe code and work on any target.
 
 /// The length of a word.
-pub(super) const WIDTH: usize = size_of::<u64>();
+pub(crate) const WIDTH: usize = size_of::<u64>();
 
 const ONES: u64 = 0x0101_0101_0101_0101;
 const HIGH: u64 = 0x8080_8080_8080_8080;
@@ -11,7 +11,7 @@ const ZEROES: u64 = ONES * b'0' as u64;
 /// does not merge eight loads with an index. The test `at <= last` lets an inlined loop compute `last` once, and then check the
 /// bounds with one comparison for each load.
 #[inline]
-pub(super) fn load_at(input: &[u8], at: usize) -> u64 {
+pub(crate) fn load_at(input: &[u8], at: usize) -> u64 {
     match input.len().checked_sub(WIDTH) {
         Some(last) if at <= last => match input.get(at..).and_then(<[u8]>::first_chunk) {
             Some(chunk) => u64::from_le_bytes(*chunk),

@@ -73,14 +73,13 @@ fn allocations_of_frames(stream: &str) -> u64 {
     cost.count_total
 }
 
-/// An integer in the last seven bytes of the input is copied like a long one.
 #[test]
 fn small_integers_are_owned_without_allocations() {
     assert_eq!(
         allocations_of_frames(":10\r\n:-9999\r\n:-1\r\n:99999\r\n"),
         0
     );
-    assert_eq!(allocations_of_frames(":100000\r\n:10\r\n"), 2);
+    assert_eq!(allocations_of_frames(":100000\r\n:10\r\n"), 1);
 }
 
 #[test]
@@ -94,7 +93,7 @@ fn a_call_without_bytes_does_not_make_the_next_frame_allocate() {
     let (mut decoder, mut input) = (Decoder::default(), BytesMut::with_capacity(64));
     assert!(decoder.decode_frame(&mut input).unwrap().is_none());
     let cost = measure(|| {
-        for reply in ["+OK\r\n", ":1\r\n", "$-1\r\n", "_\r\n"] {
+        for reply in ["+OK\r\n", ":1\r\n", ":-2\r\n", "$-1\r\n", "_\r\n"] {
             input.extend_from_slice(reply.as_bytes());
             assert!(decoder.decode_frame(&mut input).unwrap().is_some());
             assert!(decoder.decode_frame(&mut input).unwrap().is_none());

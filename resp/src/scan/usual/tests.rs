@@ -2,7 +2,7 @@
 
 use alloc::format;
 
-use super::{LONGEST, Usual, boolean, bulk, double, header, integer, line, null, tiny};
+use super::{LONGEST, Usual, boolean, bulk, double, header, integer, line, null};
 use crate::scan::word::load_at;
 use crate::tape::Tag;
 
@@ -24,23 +24,6 @@ fn behind(read: impl Fn(u64, &[u8], usize) -> Option<Usual>, value: &str) -> Tak
 
 fn alone(read: impl Fn(u64) -> Option<Usual>, value: &str) -> Taken {
     said(read(load_at(value.as_bytes(), 0)))
-}
-
-#[test]
-fn what_a_lock_client_reads() {
-    let taken = |value: &str| alone(tiny, value);
-    assert_eq!(taken("+OK\r\n"), Some((Tag::Simple, 1, 2, 5)));
-    assert_eq!(taken("$-1\r\n+OK"), Some((Tag::Null, 0, 0, 5)));
-    assert_eq!(taken("_\r\n:1\r\n"), Some((Tag::Null, 1, 0, 3)));
-    for digit in 0..10 {
-        let value = format!(":{digit}\r\n$1");
-        assert_eq!(taken(&value), Some((Tag::Integer, digit, 0, 4)));
-    }
-    for other in [
-        "", "+OK\r", "+Ok\r\n", ":/\r\n", "::\r\n", ":1\n\n", "*1\r\n",
-    ] {
-        assert_eq!(taken(other), None, "{other:?}");
-    }
 }
 
 #[test]
@@ -117,6 +100,9 @@ fn integers_of_sixteen_digits_at_most() {
         ":01\r\n",
         ":+1\r\n",
         ":\r\n",
+        ":/\r\n",
+        "::\r\n",
+        ":1\n\n",
         ":0x\r\n",
         ":-01234567\r\n",
     ] {
