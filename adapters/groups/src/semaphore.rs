@@ -143,7 +143,8 @@ impl Semaphore {
     }
 
     /// Waits up to `patience` for a permit. With `Duration::ZERO`, asks for each permit at most once. Each try takes a round
-    /// trip, so a short `patience` may end before all permits were tried.
+    /// trip, so a short `patience` may end before all permits were tried. With several permits, nodes that need over 100 ms to
+    /// answer may cost the caller another 100 ms.
     ///
     /// # Errors
     /// This returns the error of one permit. It prefers a permit that [was granted too late](AcquireError::was_granted_too_late),
@@ -178,16 +179,13 @@ impl Semaphore {
         // try the first permit alone if there is time. Cancel a slow try, because the request below would queue behind it.
         if patience >= 10 * PAUSE
             && place.at_front().now_or_never().is_some()
-            && let Some(permit) = permits.first()
+            && let [permit, _, ..] = permits[..]
         {
             match Tries::new(&permits).next(&permits, PAUSE).await {
                 Some((_, Ok(guard))) => return Ok(guard),
                 _ if !left().is_zero() => {}
                 // No time is left, so the task was paused. A new request would fail at once, with an error that blames the nodes.
                 Some((_, Err(error))) if error.was_granted_too_late() => return Err(error),
-                Some((_, Err(error))) if error.is_final() && permits.len() == 1 => {
-                    return Err(error);
-                }
                 Some(_) | None => return Err(out_of_time(permit, patience)),
             }
         }

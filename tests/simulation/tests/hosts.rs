@@ -775,6 +775,18 @@ fn a_semaphore_does_not_pause_beyond_its_deadline() {
     });
 }
 
+#[test]
+fn the_only_permit_takes_one_round_trip_on_a_distant_node() {
+    let world = Hosts::new(1, 0).distant(&[600]);
+    let client = world.builder().build().unwrap();
+    world.clone().run(async move {
+        let _connected = client.lock("other").acquire().await.unwrap();
+        let permits = Semaphore::new(&client, "gpu", 1);
+        let permit = permits.acquire_within(SECOND).await.unwrap();
+        assert!(permit.grant().waited < Duration::from_millis(650));
+    });
+}
+
 /// Most callers wait for a permit that stays held, and some of those that search give up.
 #[test]
 fn a_whole_crowd_finds_the_only_free_permit() {
