@@ -263,7 +263,8 @@ impl BlockingJob {
         Self(self.0.every(interval))
     }
 
-    /// Sets the shortest time between two starts of the job, for hosts that try more often than it should run.
+    /// After a successful run, no host starts the job until `span` after the start of that run, and a quarter of `span` after its
+    /// end. A failed run may be repeated at once. Use this for hosts that try more often than the job should run.
     pub fn at_least(self, span: Duration) -> Self {
         Self(self.0.at_least(span))
     }

@@ -55,8 +55,8 @@ pub enum JobRun<T, E> {
     Done(T),
     /// This or another host has done it already. The job may run again after this time.
     DoneElsewhere(Duration),
-    /// It ran here and succeeded, but too few nodes have recorded that while the lock was held, or this host could not check
-    /// it. So another host may run it again, or may have done so already.
+    /// It ran here and succeeded, but this host can't confirm that a quorum got the mark while the lock was held. So another host
+    /// may run it again, or may have done so already.
     DoneUnmarked(T),
     /// It ran here and failed. Another host may try it again.
     Failed(E),
@@ -74,7 +74,10 @@ pub struct Term {
 
 impl Client {
     /// Waits until this host leads under this name, and then runs `work`. If the host loses the lead, `work` is dropped. It
-    /// starts again when this host leads again. When `work` ends, the next host leads.
+    /// starts again when this host leads again. That also happens if the client notices the loss during the last step of `work`.
+    /// Otherwise, when `work` ends, this returns its result, and the next host leads.
+    ///
+    /// Poll this future until it ends, or drop it. Otherwise this host may keep the lead without doing the work.
     ///
     /// ```no_run
     /// # use quorlock_driver::{AcquireError, Client};
@@ -123,8 +126,8 @@ impl Client {
     /// name, so that later hosts do not run it. If the job has failed or the lock was lost, the next host tries it, unless it
     /// [may have missed the mark](AcquireError::MayBeDone).
     ///
-    /// Call [`every`](Job::every) or [`at_least`](Job::at_least). Without them, there is no mark, and all hosts run the job, one
-    /// after the other.
+    /// Call [`every`](Job::every) or [`at_least`](Job::at_least). Only the last such call counts. Without one, there is no mark,
+    /// and all hosts run the job, one after the other.
     ///
     /// ```no_run
     /// use std::io;
@@ -183,7 +186,8 @@ impl Job {
         self
     }
 
-    /// Sets the shortest time between two starts of the job, for hosts that try more often than it should run. The limit is
+    /// After a successful run, no host starts the job until `span` after the start of that run, and a quarter of `span` after its
+    /// end. A failed run may be repeated at once. Use this for hosts that try more often than the job should run. The limit is
     /// [`Ttl::MAX`], a little under 50 days.
     ///
     /// This also gives an exact schedule: put the planned time into the name, as in `report@2026-12-29`, and choose a `span` that
@@ -207,7 +211,11 @@ impl Job {
         self
     }
 
-    /// Runs the job here, unless another host has already done so. If another host is running it, this waits for the end.
+    /// Runs the job here, unless another host has already done so. If another host is running it, this waits for the end, and
+    /// notices it within about a second.
+    ///
+    /// Poll this future until it ends, or drop it. Otherwise this host may keep the lock without doing the work. Close the client
+    /// only after this has returned. Otherwise the work may run to its end and leave no mark.
     ///
     /// # Errors
     /// The request is not valid, the client is closed or has too many locks, the nodes refuse the lock permanently, or
@@ -259,8 +267,8 @@ impl Job {
 
     /// Waits up to `patience` for the turn of this host. Use this if the work is not a future; otherwise use [`run`](Self::run),
     /// which does the rest as well. If nodes are silent, this can take up to 2 s longer, because the host looks for the mark
-    /// before it gives up. With replicas, add up to twice [`Replication::longest_delay`]. With a `patience`
-    /// of zero, it takes as long as a single try: up to 5 s by default.
+    /// before it gives up. With replicas, add up to twice [`Replication::longest_delay`]. A `patience` of zero allows a single
+    /// try, which takes up to 5 s by default. The search for the mark may follow it.
     ///
     /// Do not call this in a loop to wait longer: the next call does not know that this host may have missed the mark. Use
     /// [`wait_while_running`](Self::wait_while_running).
