@@ -1519,12 +1519,13 @@ fn a_late_caller_of_a_semaphore_blames_neither_nodes_nor_rivals() {
         world.clone().run(async move {
             let mut waiting = pin!(permits.acquire_within(SECOND));
             assert!(within(&world, Duration::ZERO, &mut waiting).await.is_none());
+            world.sleep(SECOND / 10).await;
+            let was_granted = world.look(0, &"free".into()).is_some();
             world.sleep(INTERVAL).await;
-            let error = waiting.await.unwrap_err();
-            matches!(
-                error,
-                AcquireError::Deadline { .. } | AcquireError::Expired { .. }
-            )
+            match waiting.await.unwrap_err() {
+                AcquireError::Expired { .. } => was_granted,
+                error => !was_granted && matches!(error, AcquireError::Deadline { .. }),
+            }
         })
     }));
 }
