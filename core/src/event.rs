@@ -439,7 +439,8 @@ impl fmt::Display for Warning {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Closed {
     /// Nodes that have not confirmed a release. They may keep our keys until the leases end, or lack the mark of a job. In
-    /// a cluster, this may include a node that has left. Its keys may now be on another node.
+    /// a cluster, this may include a node that has left. Its keys may now be on another node. If a node forbids an acquire of
+    /// any key and then our release, the client assumes that the node lacks our key, unless it has seen a grant.
     pub unconfirmed: NodeSet,
 }
 

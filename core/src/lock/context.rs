@@ -162,22 +162,9 @@ impl Context {
         SHORTEST_TURN.max(self.round_time() * HEAD_START * 16)
     }
 
-    /// Notes the error with which a node has answered an acquire.
-    pub(crate) fn note_refused_vote(&mut self, node: NodeId, error: &ServerError) {
-        let is_permanent = error.kind() == ErrorKind::Permanent;
-        if is_permanent {
-            self.nodes.note_rejection(self.now, node);
-        }
-        // without other voters, the request fails and reports a permanent error
-        let has_other_voters = !self.topology.is_cluster() && self.nodes.members.len() > 1;
-        if has_other_voters || !is_permanent {
-            self.warn_of_refusal(node, error);
-        }
-    }
-
     /// Warns the caller if a node starts to refuse acquires or renewals. The caller may not notice that otherwise: other nodes
     /// may grant the locks, or the requests may go on waiting.
-    fn warn_of_refusal(&mut self, node: NodeId, error: &ServerError) {
+    pub(crate) fn warn_of_refusal(&mut self, node: NodeId, error: &ServerError) {
         // `TRYAGAIN` is normal while a slot moves
         if error.kind() != ErrorKind::NoScript && error.code() != "TRYAGAIN" {
             self.update_warning(node, Some(Warning::Refuses(error.clone())));

@@ -318,7 +318,7 @@ impl PendingRelease {
                     if error.is_unknown() && self.is_outdated_on(now, nodes, node) => {}
                 ErrorKind::NoScript | ErrorKind::Transient => self.pause(node, now),
                 // the node will never execute the release, so the key stays until it expires
-                ErrorKind::Permanent if self.may_keep_key(nodes, node) => {
+                ErrorKind::Permanent if self.has_probably_granted(nodes, node) => {
                     nodes.note_unconfirmed(node, self.keys_end);
                 }
                 ErrorKind::Permanent => {}
@@ -327,11 +327,10 @@ impl PendingRelease {
         false
     }
 
-    /// Whether a node that refuses the release may have our key. Its grant may have come after the start of this release, which
-    /// does not see it. So this assumes a grant, unless the node has permanently refused an acquire since we asked it.
-    fn may_keep_key(&self, nodes: &Nodes, node: NodeId) -> bool {
-        let may_have_granted = !nodes.has_rejected_since(node, self.window.from);
-        self.confirmed.contains(node) || may_have_granted && !self.is_of_waiter()
+    /// Whether a node probably has our key. The release does not see a grant that comes after its start, or that has reached too
+    /// few replicas. So this assumes a grant, unless the node has forbidden its last round, which may belong to another lock.
+    fn has_probably_granted(&self, nodes: &Nodes, node: NodeId) -> bool {
+        self.confirmed.contains(node) || !self.is_of_waiter() && !nodes.has_forbidden_round(node)
     }
 
     /// Whether a node no longer needs the release: it has never granted the lock, there is no next owner, and even a key that was set

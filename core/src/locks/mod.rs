@@ -584,12 +584,22 @@ impl Locks {
     /// A node has answered a command of a round, which may be decided by now.
     pub(crate) fn on_vote(&mut self, node: NodeId, command: CommandId, answer: RoundAnswer) {
         self.cx.nodes.missed_round.remove(node);
+        // the error of a handover may be about its release, and that of a `ZADD` leaves the key of its `SET`
+        let is_forbidden = command.release.is_none()
+            && matches!(&answer, RoundAnswer::Script(Err(it)) | RoundAnswer::Set(Err(it))
+                if it.server().is_some_and(|it| it.kind() == ErrorKind::Permanent));
+        self.cx.nodes.note_round(node, command, is_forbidden);
         match &answer {
             RoundAnswer::RaiseCounter(Err(error))
             | RoundAnswer::Script(Err(error))
             | RoundAnswer::Set(Err(error)) => {
-                if let CommandError::Refused(error) = error {
-                    self.cx.note_refused_vote(node, error);
+                let has_other_voters =
+                    !self.cx.topology.is_cluster() && self.cx.nodes.members.len() > 1;
+                // without other voters, the request fails and reports a permanent error
+                if let CommandError::Refused(error) = error
+                    && (has_other_voters || error.kind() != ErrorKind::Permanent)
+                {
+                    self.cx.warn_of_refusal(node, error);
                 }
             }
             &RoundAnswer::Script(Ok(AcquireReply::TooFewReplicas { got, wanted })) => {

@@ -22,8 +22,9 @@ use crate::event::Warning;
 use crate::owner::Owner;
 use crate::time::{Instant, Ttl};
 use crate::token::{FencingToken, longest_lag, longest_lead};
+use crate::util::slab::Id;
 use crate::util::timers::Timers;
-use crate::wire::command::{Command, Instruction, NodeOptions};
+use crate::wire::command::{Command, CommandId, Instruction, NodeOptions};
 use crate::wire::reply::CommandError;
 use crate::wire::server_error::{ErrorKind, ServerError};
 
@@ -104,8 +105,8 @@ pub(crate) struct NodeEntry {
     last_error: Option<ServerError>,
     /// The warning about a vote that has failed, and the time of that vote.
     failed_vote: Option<(Warning, Instant)>,
-    /// When the node last refused an acquire with a permanent error.
-    rejected_at: Option<Instant>,
+    /// The lock and the attempt of the last round that the node has answered, if it has refused that with a permanent error.
+    forbidden_round: Option<(Id, u32)>,
     /// Since when a waiter has expected the next message of this node.
     message_due: Instant,
     /// The client has given up sending a release or a mark to this node. Until this time, the node may keep our key or lack the mark.
@@ -254,6 +255,7 @@ impl Nodes {
             }
             entry.trust = Trust::Trusted;
             entry.failed_vote = None;
+            entry.forbidden_round = None;
             entry.message_due = Instant::NEVER;
         }
         put(&mut self.connected, node, connected);
@@ -400,23 +402,26 @@ impl Nodes {
         before != weight_of(entry)
     }
 
+    /// A node has answered a command of a round. `is_forbidden`: it has refused the acquire with a permanent error.
+    pub(crate) fn note_round(&mut self, node: NodeId, command: CommandId, is_forbidden: bool) {
+        if let Some(entry) = self.entries.get_mut(node.index()) {
+            // the `ZADD` of the same round may succeed
+            let round = Some((command.sender, command.attempt));
+            entry.forbidden_round =
+                round.filter(|_| is_forbidden || entry.forbidden_round == round);
+        }
+    }
+
+    /// Whether a node has forbidden the last round that it has answered.
+    pub(crate) fn has_forbidden_round(&self, node: NodeId) -> bool {
+        let entry = self.entries.get(node.index());
+        entry.is_some_and(|it| it.forbidden_round.is_some())
+    }
+
     /// Whether a node has a warning about a failed vote.
     pub(crate) fn has_failed_vote(&self, node: NodeId) -> bool {
         let entry = self.entries.get(node.index());
         entry.is_some_and(|it| it.failed_vote.is_some())
-    }
-
-    /// Notes that a node has refused an acquire with a permanent error.
-    pub(crate) fn note_rejection(&mut self, now: Instant, node: NodeId) {
-        if let Some(entry) = self.entries.get_mut(node.index()) {
-            entry.rejected_at = Some(now);
-        }
-    }
-
-    /// Whether a node has refused an acquire of any key with a permanent error, at this time or later.
-    pub(crate) fn has_rejected_since(&self, node: NodeId, since: Instant) -> bool {
-        let entry = self.entries.get(node.index());
-        entry.is_some_and(|it| it.rejected_at >= Some(since))
     }
 
     /// A waiter expects a message from this node. Returns how long waiters have expected one without getting it.

@@ -2019,6 +2019,35 @@ fn closing_names_a_node_that_grants_a_cancelled_lock_and_may_not_delete_it() {
     }
 }
 
+/// Node 0 gets no vote, because it has too few replicas, or because the caller has cancelled the lock. But it has set our key.
+#[test]
+fn closing_names_a_node_whose_grant_did_not_count_and_that_may_not_delete_the_key() {
+    let unreplicated = Said::TooFewReplicas { got: 0, wanted: 1 };
+    for (count, cancels, vote) in [
+        (1, false, unreplicated.clone()),
+        (1, true, Said::Done),
+        (3, true, unreplicated),
+    ] {
+        let mut world = World::new(count);
+        let lock = world.acquire(Wait::Try);
+        let acquire = world.command(Operation::Acquire);
+        if cancels {
+            world.set.cancel(world.now, lock);
+        }
+        world.answer(0, &acquire, vote);
+        let release = world.command(Operation::Release);
+        world.answer(0, &release, failed("NOPERM no permissions to run 'del'"));
+        for index in 1..count {
+            world.answer(index, &release, Said::Missing);
+        }
+        while world.poll_event().is_some() {}
+        world.set.close(world.now, Instant::NEVER);
+        let unconfirmed = nodes(&[0]);
+        let closed = Event::Closed(Closed { unconfirmed });
+        assert_eq!(world.event(), closed, "{count} nodes, cancels: {cancels}");
+    }
+}
+
 /// Node 2 has not granted the lock. Its answer to a renewal or a repair shows that it has our key.
 #[test]
 fn closing_names_a_node_that_got_the_key_later_and_may_not_delete_it() {
