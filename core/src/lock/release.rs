@@ -319,7 +319,10 @@ impl PendingRelease {
                 ErrorKind::NoScript | ErrorKind::Transient => self.pause(node, now),
                 // the node will never execute the release, so the key stays until it expires
                 ErrorKind::Permanent if self.has_probably_granted(nodes, node) => {
-                    nodes.note_unconfirmed(node, self.keys_end);
+                    // A slow node may have set or renewed the key just now. The lease is no longer than either of these spans.
+                    let longest = nodes.config.drift.longest(nodes.config.max_ttl);
+                    let lease = longest.min(self.keys_end.duration_since(self.window.from));
+                    nodes.note_unconfirmed(node, now + lease);
                 }
                 ErrorKind::Permanent => {}
             },

@@ -69,7 +69,7 @@ enum Trust {
 /// The states of all nodes, as sets and one by one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Nodes {
-    config: Arc<Config>,
+    pub(crate) config: Arc<Config>,
     /// All nodes of this client.
     pub(crate) members: NodeSet,
     /// Connected nodes, including stalled ones.

@@ -2048,6 +2048,24 @@ fn closing_names_a_node_whose_grant_did_not_count_and_that_may_not_delete_the_ke
     }
 }
 
+/// The node was frozen, so the lease of our key begins late.
+#[test]
+fn closing_names_a_node_that_has_set_the_key_late_and_may_not_delete_it() {
+    for (close_at, unconfirmed) in [(1_500, nodes(&[0])), (2_000, nodes(&[]))] {
+        let mut world = World::new(1);
+        let lock = world.acquire(Wait::Try);
+        let acquire = world.command(Operation::Acquire);
+        world.set.cancel(world.now, lock);
+        let release = world.command(Operation::Release);
+        world.now = at(900);
+        world.answer(0, &acquire, Said::Done);
+        world.answer(0, &release, failed("NOPERM no permissions to run 'del'"));
+        world.run_to(close_at);
+        world.set.close(world.now, Instant::NEVER);
+        assert_eq!(world.event(), Event::Closed(Closed { unconfirmed }));
+    }
+}
+
 /// Node 2 has not granted the lock. Its answer to a renewal or a repair shows that it has our key.
 #[test]
 fn closing_names_a_node_that_got_the_key_later_and_may_not_delete_it() {
