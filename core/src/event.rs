@@ -103,7 +103,9 @@ pub enum AcquireFailure {
     Closed,
     /// Another owner has the lock or is ahead in the queue, and the remaining nodes are too few for a quorum.
     Contended {
-        /// How long until a quorum is free, if no lease is renewed. `None` if that is not known, or if a key never expires.
+        /// An estimate of how long it takes until a quorum is free, if no lease is renewed. It uses the answers to the last round,
+        /// and takes nodes that had not answered yet for free. So the lock may stay taken for longer. `None` if the time is not
+        /// known, or if a key never expires.
         free_in: Option<Duration>,
     },
     /// The deadline passed before the nodes could show another reason. As far as the client knows, a quorum can be reached.
