@@ -173,15 +173,17 @@ enum CallerPhase {
 impl AllOrNothing {
     /// Starts to acquire `parts` locks. For a single lock, this just waits.
     ///
-    /// Callers that may want the same locks need different seeds. While the caller holds or asks for several parts, it waits for a
-    /// missing part for at most `patience`, and at most half of the remaining time. Then that part counts as refused, and the caller
-    /// releases the others. The patience is at least 1 ms, and doubles each time that a round of single tries gets no answer in time.
+    /// Callers that may want the same locks need different seeds. A round of single tries lasts for at most `patience`. Then a
+    /// missing part counts as refused, and the caller releases the others. The patience is at least 1 ms, and doubles each time
+    /// that such a round gets no answer in time.
     ///
     /// After the first refusal, the caller waits for a busy part for up to an eighth of the patience. After the fourth refusal, it
-    /// waits for up to the whole patience. But it always waits at least three times as long as its last try has taken, if the
-    /// patience allows that. With [`Wait::Try`], the patience does not apply: the acquisition ends when one part is refused or all are
-    /// granted. If both `wait` and `patience` are endless, a caller that holds a part tries the other parts, but does not
-    /// wait for them. An endless wait could deadlock.
+    /// waits for up to the whole patience. If its last try was slow, it waits three to four times as long as that try has taken,
+    /// even beyond the patience. While it holds or asks for several parts, no try or wait gets more than half of the remaining time.
+    ///
+    /// With [`Wait::Try`], the patience does not apply: the acquisition ends when one part is refused or all are granted. If both
+    /// `wait` and `patience` are endless, a caller that holds a part tries the other parts, but does not wait for them. An endless
+    /// wait could deadlock.
     #[must_use]
     pub fn new(now: Instant, parts: usize, wait: Wait, patience: Duration, seed: u64) -> Self {
         // zero would stay zero when it doubles
@@ -323,9 +325,7 @@ impl AllOrNothing {
         let usual = self.patience / (1 << FULL_PATIENCE_AFTER.saturating_sub(self.retreats));
         // A rival that has only the busy part releases it after a round trip or two, and the caller needs two more to get it. If the
         // caller gave up earlier, it would wait for that part alone, and become such a rival for the next caller.
-        let longest = usual
-            .max(self.try_took.saturating_mul(4))
-            .min(self.patience);
+        let longest = usual.max(self.try_took.saturating_mul(4));
         longest.saturating_sub(self.up_to(longest / 4))
     }
 
@@ -408,7 +408,8 @@ impl AllOrNothing {
             }
         };
         if !self.waits_for_others() {
-            self.try_took = answered_in;
+            // a try seems longer than its limit only if the caller was paused
+            self.try_took = answered_in.min(self.hold_for);
         }
         let pause = self.pause(answered_in);
         let until = self.now + self.at_most_half_of_rest(self.now, pause);

@@ -51,9 +51,10 @@ where
 /// A request that may wait tries all parts at once. If one is refused, it releases the others before it waits for that one. So two
 /// callers can't deadlock, whatever the order of their keys. This repeats until the deadline, and a part may be granted and
 /// released many times. After the first refusal, the client holds the granted parts for a short time while it waits for the
-/// others, in an order that all clients share. It waits up to 125 ms for each busy part, or longer if the nodes are slow. After more
-/// refusals, it waits up to a second. The first try of all parts also has a second. These times double whenever a try of all missing
-/// parts gets no answer in time. None of them is longer than half of the time that is left.
+/// others, in an order that all clients share. It waits up to 125 ms for each busy part, and up to a second after more refusals. The
+/// first try of all parts also has a second. These times double whenever a try of all missing parts gets no answer in time. With
+/// slow nodes, it waits up to four times as long as its last try has taken. No try or wait of this kind gets more than half of the
+/// time that is left.
 ///
 /// The acquisition starts when its future is first polled. Dropping the future cancels the acquisition, and releases what nodes
 /// have granted or still grant. If one of the clients is closed, the acquisition fails with [`AcquireError::Closed`], at the latest

@@ -234,8 +234,8 @@ fn a_single_try_ends_with_the_first_refusal_and_has_no_timer() {
 /// A shorter wait would end before the nodes can answer.
 #[test]
 fn a_distant_part_is_waited_for_longer_than_a_try_has_taken() {
-    // the last try gets no answer within the patience
-    for took in [200, 600, 1_000] {
+    // the last two tries get no answer within the patience, and the last caller was paused
+    for took in [200, 600, 950, 1_000, 9_000] {
         let mut locks = locks(2, Wait::Forever);
         locks.handle_timeout(at(took));
         if at(took) < at(0) + PATIENCE {
@@ -244,7 +244,9 @@ fn a_distant_part_is_waited_for_longer_than_a_try_has_taken() {
         locks.handle_granted(at(10_000), 0);
         orders(&mut locks);
         let until = locks.poll_timeout().unwrap();
-        assert!(until > at(10_000 + took), "{until:?} after {took} ms");
+        let took = took.min(1_000);
+        let expected = at(10_000 + 3 * took)..=at(10_000 + 4 * took);
+        assert!(expected.contains(&until), "{until:?} after {took} ms");
     }
 }
 

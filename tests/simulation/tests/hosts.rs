@@ -713,6 +713,29 @@ fn distant_clients_that_want_the_same_parts_do_not_keep_refusing_each_other() {
     }));
 }
 
+/// A round trip is almost as long as the patience of a caller. So the patience never doubles, but is too short for a busy part.
+#[test]
+fn very_distant_clients_get_the_same_parts_one_after_the_other() {
+    assert!(always(|seed| {
+        let world = Hosts::new(1, seed).distant(&[950]);
+        let host = |client: Client| {
+            let all = MultiRequest::new(["a", "b", "c"].map(|key| client.lock(key)));
+            world.spawn(async move {
+                let guard = all.acquire().await.unwrap();
+                guard.release().await;
+            })
+        };
+        let clients = connected::<4>(&world);
+        // a try that has to wait for the handshake would double the patience
+        pass(&world, SECOND * 10);
+        let began = world.time();
+        for host in clients.map(host) {
+            world.run(host);
+        }
+        world.time() < began + SECOND * 20
+    }));
+}
+
 /// Only the first waiter asks the nodes. When it gives up, the others have no time left for a round.
 #[test]
 fn all_waiters_of_a_client_report_the_holder() {
