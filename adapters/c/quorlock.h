@@ -46,7 +46,7 @@ enum quorlock_why {
     QUORLOCK_NO_FAILURE,  /* the output is not QUORLOCK_ACQUIRE_FAILED */
     QUORLOCK_CONTENDED,   /* another owner has the lock */
     QUORLOCK_DEADLINE,    /* the time was over before the nodes could show a reason, or the client has read the grant too late */
-    QUORLOCK_UNREACHABLE, /* too few nodes have answered or may vote. A server does not vote in its first 11 s */
+    QUORLOCK_UNREACHABLE, /* too few nodes have answered or may vote. A server does not vote in its first 10 to 11 s */
     QUORLOCK_REJECTED,    /* waiting does not help: too many nodes refuse the login, a permission or the key */
     QUORLOCK_CLOSING      /* you have called quorlock_close */
 };
@@ -85,15 +85,17 @@ struct quorlock_output quorlock_poll(struct quorlock *client);
 /* Says why a node does not vote. If the node votes, says with which error it has refused a lock or a renewal, for example because
  * it is full. That error may be from an earlier request. The client forgets it when the connection ends, or when the node has had
  * no error for 10 s and then votes. A renewal counts as a vote, unless the server is full.
- * Without such an error, the text says why the last renewal or release has failed on this node, if one has failed.
+ * Without such an error, the text says why the last renewal or release has failed on this node, if one has failed. Otherwise it
+ * says why the node did not grant the lock of the last QUORLOCK_ACQUIRE_FAILED, unless a lock was granted since.
  * Like snprintf, this writes at most `size` bytes of UTF-8 to `text`, including a zero byte, and returns the length of the whole
- * text. The text is empty if there is nothing to report, or no such node. It may also be empty if the node refuses only one key,
- * for example with NOPERM: `quorlock run -n KEY true` shows that error. Some texts advise settings that only the Rust API has. */
+ * text. The text is empty if there is nothing to report, or no such node.
+ * Some texts advise settings that only the Rust API has. */
 size_t quorlock_problem(const struct quorlock *client, uint64_t now, uint32_t node, char *text, size_t size);
 
 /* Requests a lock with a lease of `lease_ms`, from 3 to 10,000, and returns at once. The client keeps trying for `wait_ms`,
  * or without a limit if that is UINT64_MAX. If it is 0, the client tries once; that takes up to half of the lease if nodes
- * are silent. A key has 1 to 4,096 bytes, and must not begin with "quorlock:" or contain ":quorlock-queue". Returns the id of
+ * are silent. Nodes must answer within half of the lease; otherwise no try succeeds.
+ * A key has 1 to 4,096 bytes, and must not begin with "quorlock:" or contain ":quorlock-queue". Returns the id of
  * the lock. Returns UINT64_MAX if the request is not valid, the client is closed, or it already has 100,000 locks and
  * requests, or about as many pending releases: then no output follows. */
 uint64_t quorlock_acquire(struct quorlock *client, uint64_t now, const uint8_t *key, size_t key_len, uint32_t lease_ms,

@@ -209,8 +209,7 @@ int main(int argc, char **argv) {
             quorlock_free(client);
             return status;
         case QUORLOCK_ACQUIRE_FAILED:
-            fprintf(stderr, "the lock was not granted%s; if no reason follows, try `quorlock run -n %s true`\n",
-                    next.why == QUORLOCK_REJECTED ? ", and waiting does not help" : "", key);
+            fprintf(stderr, "the lock was not granted%s\n", next.why == QUORLOCK_REJECTED ? ", and waiting does not help" : "");
             for (int node = 0; node < count; node++) {
                 char problem[512];
                 if (quorlock_problem(client, now(), (uint32_t)node, problem, sizeof problem))

@@ -7,8 +7,16 @@ use core::time::Duration;
 use quorlock_core::event::{AcquireFailure, LeaseLostCause, Verdict, Warning};
 use quorlock_core::{
     AcquireRequest, ClientId, Config, Conn, CoreClient, Credentials, Event, Instant, LockId,
-    MAX_NODES, NodeConfig, NodeId, Output, Ttl, Wait,
+    MAX_NODES, NodeConfig, NodeId, Output, Problem, Ttl, Wait,
 };
+
+/// `struct quorlock`.
+#[derive(Debug)]
+pub struct CClient {
+    core: CoreClient,
+    /// Why nodes did not grant the last request that has failed. A grant clears this.
+    refusals: Vec<(NodeId, Problem)>,
+}
 
 /// `enum quorlock_what`.
 #[derive(Clone, Copy, Debug)]
@@ -95,7 +103,7 @@ unsafe extern "C" fn quorlock_new(
     count: usize,
     random: Option<&[u8; 24]>,
     now: u64,
-) -> Option<Box<CoreClient>> {
+) -> Option<Box<CClient>> {
     if count > MAX_NODES {
         return None;
     }
@@ -110,18 +118,19 @@ unsafe extern "C" fn quorlock_new(
     let (id, seed) = random?.split_at(16);
     let id = ClientId::from_random(id.try_into().ok()?);
     let seed = u64::from_ne_bytes(seed.try_into().ok()?);
-    let client = CoreClient::new(Config::new(nodes, id, seed), time(now));
-    client.ok().map(Box::new)
+    let core = CoreClient::new(Config::new(nodes, id, seed), time(now)).ok()?;
+    let refusals = Vec::new();
+    Some(Box::new(CClient { core, refusals }))
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn quorlock_free(client: Option<Box<CoreClient>>) {
+extern "C" fn quorlock_free(client: Option<Box<CClient>>) {
     drop(client);
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn quorlock_login(
-    client: &mut CoreClient,
+    client: &mut CClient,
     now: u64,
     node: u32,
     user: *const c_char,
@@ -131,16 +140,18 @@ unsafe extern "C" fn quorlock_login(
     let username = unsafe { text(user) };
     // SAFETY: it ends with a zero byte
     let password = unsafe { text(password) };
-    let node = NodeId::new(node as usize).filter(|node| client.name(*node).is_some());
+    let node = NodeId::new(node as usize).filter(|node| client.core.name(*node).is_some());
     let (Some(node), Ok(username), Ok(Some(password))) = (node, username, password) else {
         return -1;
     };
-    client.set_credentials(time(now), node, Credentials { username, password });
+    client
+        .core
+        .set_credentials(time(now), node, Credentials { username, password });
     0
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn quorlock_poll(client: &mut CoreClient) -> COutput {
+extern "C" fn quorlock_poll(client: &mut CClient) -> COutput {
     let next = COutput {
         what: What::Other,
         node: 0,
@@ -161,7 +172,13 @@ extern "C" fn quorlock_poll(client: &mut CoreClient) -> COutput {
         lock: lock.to_bits(),
         ..next
     };
-    match client.poll() {
+    let output = client.core.poll();
+    if let Output::Event(Event::AcquireFailed(failed)) = &output {
+        client.refusals.clone_from(&failed.problems);
+    } else if let Output::Event(Event::Acquired(_)) = output {
+        client.refusals.clear();
+    }
+    match output {
         Output::Connect(conn) => about(What::Connect, conn),
         Output::Disconnect(conn) => about(What::Disconnect, conn),
         Output::Write(conn) => about(What::Write, conn),
@@ -174,7 +191,7 @@ extern "C" fn quorlock_poll(client: &mut CoreClient) -> COutput {
         Output::Probe(_) => next,
         Output::Event(event) => match event {
             // the caller has released the lock or closed the client since the grant
-            Event::Acquired(it) if !client.is_granted(it.lock) => next,
+            Event::Acquired(it) if !client.core.is_granted(it.lock) => next,
             Event::Acquired(it) => COutput {
                 token: it.token.map_or(0, quorlock_core::FencingToken::get),
                 at: it.valid_until.as_nanos(),
@@ -221,20 +238,28 @@ extern "C" fn quorlock_poll(client: &mut CoreClient) -> COutput {
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn quorlock_problem(
-    client: &CoreClient,
+    client: &CClient,
     now: u64,
     node: u32,
     text: *mut u8,
     size: usize,
 ) -> usize {
-    let why = |node| match (client.problem(time(now), node), client.warning(node)) {
+    let why = |node| match (
+        client.core.problem(time(now), node),
+        client.core.warning(node),
+    ) {
         (Some(problem), _) => Some(problem.to_string()),
         (None, Some(warning @ Warning::Refuses(_))) => Some(warning.to_string()),
         // this warning hides all refusals
         (None, Some(Warning::InCluster)) => Some(IN_CLUSTER.to_owned()),
-        (None, _) => client.last_error(node).map(ToString::to_string),
+        (None, _) => client.core.last_error(node).map(ToString::to_string),
     };
-    let words = NodeId::new(node as usize).and_then(why).unwrap_or_default();
+    let refusal = |node| {
+        let (_, problem) = client.refusals.iter().find(|(it, _)| *it == node)?;
+        Some(problem.to_string())
+    };
+    let words = NodeId::new(node as usize).and_then(|node| why(node).or_else(|| refusal(node)));
+    let words = words.unwrap_or_default();
     if let Some(room) = size.checked_sub(1) {
         let (cut, _) = words.split_at(words.floor_char_boundary(room));
         let bytes = [cut.as_bytes(), b"\0"].concat();
@@ -246,14 +271,14 @@ unsafe extern "C" fn quorlock_problem(
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn quorlock_acquire(
-    client: &mut CoreClient,
+    client: &mut CClient,
     now: u64,
     key: *const u8,
     key_len: usize,
     lease_ms: u32,
     wait_ms: u64,
 ) -> u64 {
-    if key_len > client.config().limits.key {
+    if key_len > client.core.config().limits.key {
         return NONE;
     }
     // SAFETY: the caller passes a key of this length
@@ -268,32 +293,37 @@ unsafe extern "C" fn quorlock_acquire(
         wait,
         ..AcquireRequest::new(key.to_vec(), Ttl::from_millis(lease_ms))
     };
-    client.acquire(now, request).map_or(NONE, LockId::to_bits)
+    client
+        .core
+        .acquire(now, request)
+        .map_or(NONE, LockId::to_bits)
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn quorlock_release(client: &mut CoreClient, now: u64, lock: u64) -> c_int {
+extern "C" fn quorlock_release(client: &mut CClient, now: u64, lock: u64) -> c_int {
     let (now, lock) = (time(now), LockId::from_bits(lock));
-    if client.release(now, lock).is_ok() {
+    if client.core.release(now, lock).is_ok() {
         return 0;
     }
-    client.cancel(now, lock);
+    client.core.cancel(now, lock);
     -1
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn quorlock_close(client: &mut CoreClient, now: u64, within_ms: u64) {
-    client.close(time(now), time(now) + Duration::from_millis(within_ms));
+extern "C" fn quorlock_close(client: &mut CClient, now: u64, within_ms: u64) {
+    client
+        .core
+        .close(time(now), time(now) + Duration::from_millis(within_ms));
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn quorlock_write(
-    client: &mut CoreClient,
+    client: &mut CClient,
     conn: u64,
     sink: Sink,
     context: *mut c_void,
 ) -> isize {
-    let written = client.write(Conn::from_bits(conn), |bytes| {
+    let written = client.core.write(Conn::from_bits(conn), |bytes| {
         // SAFETY: the function and the context both come from the caller
         let taken = unsafe { sink(context, bytes.as_ptr(), bytes.len()) };
         usize::try_from(taken).map_err(|_| taken)
@@ -302,13 +332,15 @@ unsafe extern "C" fn quorlock_write(
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn quorlock_connected(client: &mut CoreClient, now: u64, conn: u64) {
-    client.handle_connected(time(now), Conn::from_bits(conn));
+extern "C" fn quorlock_connected(client: &mut CClient, now: u64, conn: u64) {
+    client
+        .core
+        .handle_connected(time(now), Conn::from_bits(conn));
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn quorlock_received(
-    client: &mut CoreClient,
+    client: &mut CClient,
     now: u64,
     conn: u64,
     bytes: *const u8,
@@ -316,17 +348,19 @@ unsafe extern "C" fn quorlock_received(
 ) {
     // SAFETY: the caller passes `len` bytes
     let bytes = unsafe { items(bytes, len) };
-    client.handle_input(time(now), Conn::from_bits(conn), bytes);
+    client
+        .core
+        .handle_input(time(now), Conn::from_bits(conn), bytes);
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn quorlock_writable(client: &mut CoreClient, conn: u64) {
-    client.handle_writable(Conn::from_bits(conn));
+extern "C" fn quorlock_writable(client: &mut CClient, conn: u64) {
+    client.core.handle_writable(Conn::from_bits(conn));
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn quorlock_disconnected(
-    client: &mut CoreClient,
+    client: &mut CClient,
     now: u64,
     conn: u64,
     reason: *const c_char,
@@ -338,12 +372,14 @@ unsafe extern "C" fn quorlock_disconnected(
         unsafe { CStr::from_ptr(reason) }
     };
     let reason = reason.to_string_lossy();
-    client.handle_disconnected(time(now), Conn::from_bits(conn), &reason);
+    client
+        .core
+        .handle_disconnected(time(now), Conn::from_bits(conn), &reason);
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn quorlock_timeout(client: &mut CoreClient, now: u64) {
-    client.handle_timeout(time(now));
+extern "C" fn quorlock_timeout(client: &mut CClient, now: u64) {
+    client.core.handle_timeout(time(now));
 }
 
 #[cfg(test)]
@@ -365,20 +401,20 @@ mod tests {
 
     static RANDOM: [u8; 24] = *b"drawn by a child of five";
 
-    fn client() -> Box<CoreClient> {
+    fn client() -> Box<CClient> {
         let name = c"a:1".as_ptr();
         // SAFETY: one name, and 24 bytes
         let client = unsafe { quorlock_new(&raw const name, 1, Some(&RANDOM), 0) };
         client.expect("a client")
     }
 
-    fn acquire(client: &mut CoreClient, key: &[u8]) -> u64 {
+    fn acquire(client: &mut CClient, key: &[u8]) -> u64 {
         // SAFETY: a key of this length
         unsafe { quorlock_acquire(client, 0, key.as_ptr(), key.len(), 9_000, NONE) }
     }
 
     /// Runs the loop until something happens to a lock, or the client is closed.
-    fn next_event(client: &mut CoreClient, sockets: &mut Sockets) -> COutput {
+    fn next_event(client: &mut CClient, sockets: &mut Sockets) -> COutput {
         loop {
             let next = quorlock_poll(client);
             let conn = Conn::from_bits(next.conn);
@@ -387,20 +423,27 @@ mod tests {
                 What::Disconnect => sockets.close(conn),
                 What::Write => {
                     // a full socket accepts bytes again at once, so commands that are sent together are also answered together
-                    client.write(conn, |it| sockets.write(conn, it)).unwrap();
-                    client.handle_writable(conn);
+                    client
+                        .core
+                        .write(conn, |it| sockets.write(conn, it))
+                        .unwrap();
+                    client.core.handle_writable(conn);
                 }
                 What::Sleep => {
                     for (conn, news) in sockets.wait(Some(time(next.at))) {
                         let now = sockets.now();
                         match news {
-                            SocketEvent::Closed(why) => client.handle_disconnected(now, conn, &why),
-                            SocketEvent::Connected => client.handle_connected(now, conn),
-                            SocketEvent::Received(bytes) => client.handle_input(now, conn, &bytes),
-                            SocketEvent::Writable => client.handle_writable(conn),
+                            SocketEvent::Closed(why) => {
+                                client.core.handle_disconnected(now, conn, &why);
+                            }
+                            SocketEvent::Connected => client.core.handle_connected(now, conn),
+                            SocketEvent::Received(bytes) => {
+                                client.core.handle_input(now, conn, &bytes);
+                            }
+                            SocketEvent::Writable => client.core.handle_writable(conn),
                         }
                     }
-                    client.handle_timeout(sockets.now());
+                    client.core.handle_timeout(sockets.now());
                 }
                 What::Other => {}
                 _ => return next,
@@ -562,17 +605,23 @@ mod tests {
         let (mut client, mut sockets) = (client(), Sockets::new(1));
         acquire(&mut client, b"a");
         assert_eq!(next_event(&mut client, &mut sockets).why, Why::NoFailure);
-        let try_once = |client: &mut CoreClient, now: Instant| {
+        let try_once = |client: &mut CClient, now: Instant| {
             // SAFETY: a key of one byte
             unsafe { quorlock_acquire(client, now.as_nanos(), b"a".as_ptr(), 1, 1_000, 0) }
         };
         try_once(&mut client, sockets.now());
         assert_eq!(next_event(&mut client, &mut sockets).why, Why::Contended);
+        assert!(problem(&client, sockets.now()).starts_with("held by another owner"));
+        acquire(&mut client, b"b");
+        next_event(&mut client, &mut sockets);
+        assert_eq!(problem(&client, sockets.now()), "");
         try_once(&mut client, sockets.now());
-        while let Output::Write(conn) = client.poll() {
-            client.write(conn, |it| Ok::<_, ()>(it.len())).unwrap();
+        while let Output::Write(conn) = client.core.poll() {
+            client.core.write(conn, |it| Ok::<_, ()>(it.len())).unwrap();
         }
-        client.handle_timeout(sockets.now() + Duration::from_millis(600));
+        client
+            .core
+            .handle_timeout(sockets.now() + Duration::from_millis(600));
         assert_eq!(next_event(&mut client, &mut sockets).why, Why::Unreachable);
     }
 
@@ -583,7 +632,7 @@ mod tests {
         acquire(&mut client, b"a");
         next_event(&mut client, &mut sockets);
         let now = sockets.now() + Duration::from_secs(4);
-        client.handle_timeout(now);
+        client.core.handle_timeout(now);
         assert_refusals_are_shown(&mut client, now);
     }
 
@@ -598,24 +647,32 @@ mod tests {
     }
 
     /// Lets the node answer each pending command with an error.
-    fn assert_refusals_are_shown(client: &mut CoreClient, now: Instant) {
+    fn assert_refusals_are_shown(client: &mut CClient, now: Instant) {
         for _ in 0..10 {
-            if let Output::Write(conn) = client.poll() {
+            if let Output::Write(conn) = client.core.poll() {
                 let mut commands = 0;
                 let count = |bytes: &[u8]| {
                     commands += 1 + bytes.windows(2).filter(|it| it == b"\n*").count();
                     Ok::<_, ()>(bytes.len())
                 };
-                client.write(conn, count).unwrap();
-                client.handle_input(now, conn, &b"-OOM full\r\n".repeat(commands));
+                client.core.write(conn, count).unwrap();
+                client
+                    .core
+                    .handle_input(now, conn, &b"-OOM full\r\n".repeat(commands));
             }
         }
-        assert_eq!(client.problem(now, NodeId::new(0).unwrap()), None);
-        let mut text = [0; 100];
-        // SAFETY: there is room for 100 bytes
-        unsafe { quorlock_problem(client, now.as_nanos(), 0, text.as_mut_ptr(), text.len()) };
-        let text = String::from_utf8_lossy(&text);
+        assert_eq!(client.core.problem(now, NodeId::new(0).unwrap()), None);
+        let text = problem(client, now);
         assert!(text.contains("OOM"), "{text}");
+    }
+
+    /// The problem of the first node.
+    fn problem(client: &CClient, now: Instant) -> String {
+        let mut text = [0; 200];
+        // SAFETY: there is room for 200 bytes
+        unsafe { quorlock_problem(client, now.as_nanos(), 0, text.as_mut_ptr(), text.len()) };
+        let text = CStr::from_bytes_until_nul(&text).unwrap();
+        text.to_str().unwrap().to_owned()
     }
 
     #[test]
