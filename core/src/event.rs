@@ -104,7 +104,7 @@ pub enum AcquireFailure {
     /// Another owner has the lock or is ahead in the queue, and the remaining nodes are too few for a quorum.
     Contended {
         /// An estimate of how long it takes until a quorum is free, if no lease is renewed. It uses the answers to the last round,
-        /// and takes nodes that had not answered yet for free. So the lock may stay taken for longer. `None` if the time is not
+        /// and assumes that nodes without an answer are free. So the lock may stay taken for longer. `None` if the time is not
         /// known, or if a key never expires.
         free_in: Option<Duration>,
     },

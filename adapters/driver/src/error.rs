@@ -81,8 +81,9 @@ pub enum AcquireError {
     /// is also the error for a [`Ticket`](crate::Ticket) that was used, or whose lease has ended.
     #[error("{refusal}: {}", refusal.why_contended(*free_in))]
     Contended {
-        /// The time after which enough leases have ended, unless they are renewed; counted from this error. `None` if a key
-        /// has no expiry, or if too few nodes have named the end of a lease.
+        /// An estimate of the time after which enough leases have ended, unless they are renewed; counted from this error. It
+        /// assumes that nodes without an answer are free, so the lock may stay taken for longer. `None` if a key has no expiry,
+        /// or if too few nodes have named the end of a lease.
         free_in: Option<Duration>,
         /// The request and the answers of the nodes.
         refusal: Refusal,
@@ -293,7 +294,7 @@ impl Refusal {
                 format!("{client} client held it at the last try, and it may be free by now")
             }
             Some(span) => format!(
-                "{client} client holds it, for {span:.1?} at most unless it extends the lease"
+                "{client} client holds it, probably for another {span:.1?} unless it extends the lease"
             ),
             None if self.has(|it| *it == Problem::TokenTooLow) => {
                 format!("{client} client was faster")
@@ -508,7 +509,7 @@ mod tests {
             error.to_string(),
             "lock `b` + `in\\nvoice` of shard \"eu\" not acquired in 1.5s (2 of 3 votes needed; \
              a:1: held by another owner for 3s at most; b:2: no answer): \
-             another client holds it, for 3.0s at most unless it extends the lease",
+             another client holds it, probably for another 3.0s unless it extends the lease",
         );
     }
 
