@@ -219,7 +219,7 @@ impl Builder {
     /// Sets the name of this client in the `CLIENT LIST` of the servers (default `quorlock`). The client appends `@` and eight
     /// hex digits. The client also stores these digits in each lock that it holds. `quorlock list` uses them to name the holder.
     ///
-    /// Servers accept only visible ASCII characters, so spaces and all others become `_`.
+    /// Servers accept only visible ASCII characters. Each other character, such as a space, becomes `_`.
     #[must_use]
     pub fn client_name(mut self, name: impl Into<String>) -> Self {
         self.client_name = Some(name.into());

@@ -145,6 +145,9 @@ impl Client {
     /// lock afterwards. If a node has not answered, it may still have the key; [`LockStatus::nodes`] shows an error for that
     /// node.
     ///
+    /// `Ok` does not mean that the lock is free: check [`LockStatus::holder`]. A new client waits only 500 ms for its connections,
+    /// so call [`ready`](Self::ready) first if the nodes are distant.
+    ///
     /// If a node still has the key of the holder, or does not answer, this waits 200 ms and deletes that key again. That also
     /// undoes a repair by the former holder.
     ///

@@ -13,7 +13,7 @@ pub enum Placement {
     /// of the shards matters. A new shard moves keys between all of them.
     HashSlot,
     /// By the decimal number at the end of the key, modulo the number of shards. Applications that shard by id do the same: with
-    /// 5 shards, `invoice-17` is on the third. The order of the shards matters. A new shard moves nearly all keys.
+    /// 5 shards, `invoice-17` is on the third. The order of the shards matters. A new shard moves half of the keys or more.
     Modulo,
     /// Hashes the key together with the name of each shard, and takes the shard with the largest hash. The names of the shards
     /// matter, but not their order. A new shard takes its share evenly from the others, and no other keys move.
