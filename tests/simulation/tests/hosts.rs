@@ -1545,10 +1545,10 @@ fn a_late_caller_of_a_semaphore_blames_neither_nodes_nor_rivals() {
             world.sleep(SECOND / 10).await;
             let was_granted = world.look(0, &"free".into()).is_some();
             world.sleep(INTERVAL).await;
-            match waiting.await.unwrap_err() {
-                AcquireError::Expired { .. } => was_granted,
-                error => !was_granted && matches!(error, AcquireError::Deadline { .. }),
-            }
+            matches!(
+                (was_granted, waiting.await.unwrap_err()),
+                (true, AcquireError::Expired { .. }) | (false, AcquireError::Deadline { .. })
+            )
         })
     }));
 }
