@@ -82,11 +82,14 @@ int quorlock_login(struct quorlock *client, uint64_t now, uint32_t node, const c
  * the lock may be lost: call quorlock_timeout, and poll again. */
 struct quorlock_output quorlock_poll(struct quorlock *client);
 
-/* Says why a node does not vote. If the node votes, says with which error it has refused a lock or a renewal, for example because
- * it is full. That error may be from an earlier request. The client forgets it when the connection ends, or when the node has had
- * no error for 10 s and then votes. A renewal counts as a vote, unless the server is full.
- * Without such an error, the text says why the last renewal or release has failed on this node, if one has failed. Otherwise it
- * says why the node did not grant the lock of the last QUORLOCK_ACQUIRE_FAILED, unless a lock was granted since.
+/* Says what is wrong with a node. The text is the first of these that applies:
+ * 1. Why the node does not vote.
+ * 2. The error with which it has refused a lock or a renewal, for example because it is full. That error may be from an earlier
+ *    request. The client forgets it when the connection ends, or when the node has had no error for 10 s and then votes. A renewal
+ *    counts as a vote, unless the server is full.
+ * 3. Why the last renewal or release has failed on this node.
+ * 4. Why the node did not grant the lock of the last QUORLOCK_ACQUIRE_FAILED, unless a lock was granted since. This text begins
+ *    with "at the last failed request", and the node may be healthy.
  * Like snprintf, this writes at most `size` bytes of UTF-8 to `text`, including a zero byte, and returns the length of the whole
  * text. The text is empty if there is nothing to report, or no such node.
  * Some texts advise settings that only the Rust API has. */
@@ -94,7 +97,7 @@ size_t quorlock_problem(const struct quorlock *client, uint64_t now, uint32_t no
 
 /* Requests a lock with a lease of `lease_ms`, from 3 to 10,000, and returns at once. The client keeps trying for `wait_ms`,
  * or without a limit if that is UINT64_MAX. If it is 0, the client tries once; that takes up to half of the lease if nodes
- * are silent. Nodes must answer within half of the lease; otherwise no try succeeds.
+ * are silent. A majority of the nodes must answer within half of the lease; otherwise no try succeeds.
  * A key has 1 to 4,096 bytes, and must not begin with "quorlock:" or contain ":quorlock-queue". Returns the id of
  * the lock. Returns UINT64_MAX if the request is not valid, the client is closed, or it already has 100,000 locks and
  * requests, or about as many pending releases: then no output follows. */

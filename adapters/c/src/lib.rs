@@ -256,7 +256,7 @@ unsafe extern "C" fn quorlock_problem(
     };
     let refusal = |node| {
         let (_, problem) = client.refusals.iter().find(|(it, _)| *it == node)?;
-        Some(problem.to_string())
+        Some(format!("at the last failed request: {problem}"))
     };
     let words = NodeId::new(node as usize).and_then(|node| why(node).or_else(|| refusal(node)));
     let words = words.unwrap_or_default();
@@ -611,7 +611,7 @@ mod tests {
         };
         try_once(&mut client, sockets.now());
         assert_eq!(next_event(&mut client, &mut sockets).why, Why::Contended);
-        assert!(problem(&client, sockets.now()).starts_with("held by another owner"));
+        assert!(problem(&client, sockets.now()).contains("request: held by another owner"));
         acquire(&mut client, b"b");
         next_event(&mut client, &mut sockets);
         assert_eq!(problem(&client, sockets.now()), "");
