@@ -104,8 +104,8 @@ pub enum AcquireFailure {
     /// Another owner has the lock or is ahead in the queue, and the remaining nodes are too few for a quorum.
     Contended {
         /// An estimate of how long it takes until a quorum is free, if no lease is renewed. It uses the answers to the last round,
-        /// and assumes that nodes without an answer are free. So the lock may stay taken for longer. `None` if the time is not
-        /// known, or if a key never expires.
+        /// counts a node as free if its answer was still pending, and leaves out nodes that have failed. So the lock may be free
+        /// earlier or later. `None` if the time is not known, or if a key never expires.
         free_in: Option<Duration>,
     },
     /// The deadline passed before the nodes could show another reason. As far as the client knows, a quorum can be reached.
@@ -441,8 +441,10 @@ impl fmt::Display for Warning {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Closed {
     /// Nodes that have not confirmed a release. They may keep our keys until the leases end, or lack the mark of a job. In
-    /// a cluster, this may include a node that has left. Its keys may now be on another node. If a node forbids an acquire of
-    /// any key and then our release, the client assumes that the node lacks our key, unless it has seen a grant.
+    /// a cluster, this may include a node that has left. Its keys may now be on another node.
+    ///
+    /// If a node has permanently refused a release, and the client has not seen its grant, the client guesses. It leaves the node
+    /// out if the node has also permanently refused the last acquire that it answered, even for another key.
     pub unconfirmed: NodeSet,
 }
 

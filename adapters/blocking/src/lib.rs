@@ -265,8 +265,8 @@ impl BlockingJob {
         Self(self.0.every(interval))
     }
 
-    /// After a successful run, no host starts the job until `span` after the start of that run, and a quarter of `span` after its
-    /// end. A failed run may be repeated at once. Use this for hosts that try more often than the job should run.
+    /// Hosts skip the job if a successful run started less than `span` ago, or ended less than a quarter of `span`
+    /// ago. A failed run may be repeated at once. Use this for hosts that try more often than the job should run.
     pub fn at_least(self, span: Duration) -> Self {
         Self(self.0.at_least(span))
     }

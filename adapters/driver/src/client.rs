@@ -624,5 +624,8 @@ fn owned(key: impl AsRef<[u8]>) -> Bytes {
 pub struct CloseReport {
     /// The nodes that did not confirm all releases in time. They may keep keys of this client until their leases end, or lack
     /// the mark of a job. In a cluster, they may include a node that has left. If the runtime was dropped, these are all nodes.
+    ///
+    /// If a node has permanently refused a release, and the client has not seen its grant, the client guesses. It leaves the node
+    /// out if the node has also permanently refused the last acquire that it answered, even for another key.
     pub unconfirmed: NodeNames,
 }

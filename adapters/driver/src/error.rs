@@ -82,8 +82,8 @@ pub enum AcquireError {
     #[error("{refusal}: {}", refusal.why_contended(*free_in))]
     Contended {
         /// An estimate of the time after which enough leases have ended, unless they are renewed; counted from this error. It
-        /// assumes that nodes without an answer are free, so the lock may stay taken for longer. `None` if a key has no expiry,
-        /// or if too few nodes have named the end of a lease.
+        /// counts a node as free if its answer was still pending, and leaves out nodes that have failed. So the lock may be free
+        /// earlier or later. `None` if a key has no expiry, or if too few nodes have named the end of a lease.
         free_in: Option<Duration>,
         /// The request and the answers of the nodes.
         refusal: Refusal,

@@ -74,8 +74,8 @@ pub struct Term {
 
 impl Client {
     /// Waits until this host leads under this name, and then runs `work`. If the host loses the lead, `work` is dropped. It
-    /// starts again when this host leads again. That also happens if the client notices the loss during the last step of `work`.
-    /// Otherwise, when `work` ends, this returns its result, and the next host leads.
+    /// starts again when this host leads again. When `work` ends, this returns its result, and the next host leads. But if the
+    /// client has noticed a loss by then, this drops the result, and runs `work` again later.
     ///
     /// Poll this future until it ends, or drop it. Otherwise this host may keep the lead without doing the work.
     ///
@@ -186,8 +186,8 @@ impl Job {
         self
     }
 
-    /// After a successful run, no host starts the job until `span` after the start of that run, and a quarter of `span` after its
-    /// end. A failed run may be repeated at once. Use this for hosts that try more often than the job should run. The limit is
+    /// Hosts skip the job if a successful run started less than `span` ago, or ended less than a quarter of `span`
+    /// ago. A failed run may be repeated at once. Use this for hosts that try more often than the job should run. The limit is
     /// [`Ttl::MAX`], a little under 50 days.
     ///
     /// This also gives an exact schedule: put the planned time into the name, as in `report@2026-12-29`, and choose a `span` that
@@ -214,8 +214,8 @@ impl Job {
     /// Runs the job here, unless another host has already done so. If another host is running it, this waits for the end, and
     /// notices it within about a second.
     ///
-    /// Poll this future until it ends, or drop it. Otherwise this host may keep the lock without doing the work. Close the client
-    /// only after this has returned. Otherwise the work may run to its end and leave no mark.
+    /// Poll this future until it ends, or drop it. Otherwise this host may keep the lock without doing the work. If you close
+    /// the client before this returns, the work may end without a mark.
     ///
     /// # Errors
     /// The request is not valid, the client is closed or has too many locks, the nodes refuse the lock permanently, or
@@ -268,7 +268,7 @@ impl Job {
     /// Waits up to `patience` for the turn of this host. Use this if the work is not a future; otherwise use [`run`](Self::run),
     /// which does the rest as well. If nodes are silent, this can take up to 2 s longer, because the host looks for the mark
     /// before it gives up. With replicas, add up to twice [`Replication::longest_delay`]. A `patience` of zero allows a single
-    /// try, which takes up to 5 s by default. The search for the mark may follow it.
+    /// try, which takes up to 5 s by default. The host may then look for the mark.
     ///
     /// Do not call this in a loop to wait longer: the next call does not know that this host may have missed the mark. Use
     /// [`wait_while_running`](Self::wait_while_running).

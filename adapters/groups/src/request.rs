@@ -52,9 +52,9 @@ where
 /// callers can't deadlock, whatever the order of their keys. This repeats until the deadline, and a part may be granted and
 /// released many times. After the first refusal, the client holds the granted parts for a short time while it waits for the
 /// others, in an order that all clients share. It waits up to 125 ms for each busy part, and up to a second after more refusals. The
-/// first try of all parts also has a second. These times double whenever a try of all missing parts gets no answer in time. With
-/// slow nodes, it waits up to four times as long as its last try has taken. No try or wait of this kind gets more than half of the
-/// time that is left.
+/// first try of all parts also has a second. These times double whenever a try of all missing parts gets no answer in time. If such a
+/// try was slow or got no answer, the client waits up to four times as long as that try took. No try or wait of this kind gets more
+/// than half of the time that is left.
 ///
 /// The acquisition starts when its future is first polled. Dropping the future cancels the acquisition, and releases what nodes
 /// have granted or still grant. If one of the clients is closed, the acquisition fails with [`AcquireError::Closed`], at the latest

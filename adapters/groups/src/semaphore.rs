@@ -143,8 +143,8 @@ impl Semaphore {
     }
 
     /// Waits up to `patience` for a permit. With `Duration::ZERO`, asks for each permit at most once. Each try takes a round
-    /// trip, so a short `patience` may end before all permits were tried. With several permits, nodes that need over 100 ms to
-    /// answer may cost the caller another 100 ms.
+    /// trip, so a short `patience` may end before all permits were tried. With several permits and a `patience` of at least
+    /// 1 s, the caller first tries one permit for up to 100 ms. With slower nodes, it loses that time.
     ///
     /// # Errors
     /// This returns the error of one permit. It prefers a permit that [was granted too late](AcquireError::was_granted_too_late),

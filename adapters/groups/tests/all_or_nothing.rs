@@ -234,7 +234,7 @@ fn a_single_try_ends_with_the_first_refusal_and_has_no_timer() {
 /// A shorter wait would end before the nodes can answer.
 #[test]
 fn a_distant_part_is_waited_for_longer_than_a_try_has_taken() {
-    // the last two tries get no answer within the patience, and the last caller was paused
+    // At 1,000 ms, the try times out. At 9,000 ms, the caller was also paused.
     for took in [200, 600, 950, 1_000, 9_000] {
         let mut locks = locks(2, Wait::Forever);
         locks.handle_timeout(at(took));

@@ -871,7 +871,7 @@ impl Acquisition {
         }
     }
 
-    /// If failed nodes have made this round lose and other clients may still win, records that for the keys of the lock.
+    /// If failed nodes have made this round lose and other clients may still win, adds the round to the record of its keys.
     /// After a loss through failed nodes, a fair waiter gives up its places if it keeps failing, or if it has got a permanent error.
     fn let_others_pass(&mut self, cx: &mut Context, round: &Round) {
         let history = self.history();

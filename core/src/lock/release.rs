@@ -319,7 +319,8 @@ impl PendingRelease {
                 ErrorKind::NoScript | ErrorKind::Transient => self.pause(node, now),
                 // the node will never execute the release, so the key stays until it expires
                 ErrorKind::Permanent if self.has_probably_granted(nodes, node) => {
-                    // A slow node may have set or renewed the key just now. The lease is no longer than either of these spans.
+                    // A slow node may have set or renewed the key just now. The lease is at most `max_ttl`, and at most the
+                    // time from the acquire to `keys_end`.
                     let longest = nodes.config.drift.longest(nodes.config.max_ttl);
                     let lease = longest.min(self.keys_end.duration_since(self.window.from));
                     nodes.note_unconfirmed(node, now + lease);
@@ -331,7 +332,10 @@ impl PendingRelease {
     }
 
     /// Whether a node probably has our key. The release does not see a grant that comes after its start, or that has reached too
-    /// few replicas. So this assumes a grant, unless the node has forbidden its last round, which may belong to another lock.
+    /// few replicas. So this assumes a grant, unless the node has permanently refused the last acquire that it answered.
+    ///
+    /// That can be wrong in both ways. The last acquire may belong to another lock. And a refused script may follow a `SET` that
+    /// has succeeded, or may have set the first of several keys.
     fn has_probably_granted(&self, nodes: &Nodes, node: NodeId) -> bool {
         self.confirmed.contains(node) || !self.is_of_waiter() && !nodes.has_forbidden_round(node)
     }

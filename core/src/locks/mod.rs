@@ -584,7 +584,7 @@ impl Locks {
     /// A node has answered a command of a round, which may be decided by now.
     pub(crate) fn on_vote(&mut self, node: NodeId, command: CommandId, answer: RoundAnswer) {
         self.cx.nodes.missed_round.remove(node);
-        // the error of a handover may be about its release, and that of a `ZADD` leaves the key of its `SET`
+        // A handover may fail because of its release. A failed `ZADD` does not undo its `SET`.
         let is_forbidden = command.release.is_none()
             && matches!(&answer, RoundAnswer::Script(Err(it)) | RoundAnswer::Set(Err(it))
                 if it.server().is_some_and(|it| it.kind() == ErrorKind::Permanent));

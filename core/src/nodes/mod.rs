@@ -412,7 +412,7 @@ impl Nodes {
         }
     }
 
-    /// Whether a node has forbidden the last round that it has answered.
+    /// Whether a node has permanently refused the last acquire that it answered.
     pub(crate) fn has_forbidden_round(&self, node: NodeId) -> bool {
         let entry = self.entries.get(node.index());
         entry.is_some_and(|it| it.forbidden_round.is_some())
