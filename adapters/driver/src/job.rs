@@ -293,6 +293,7 @@ impl Job {
             began,
             doubt: self.first_doubt(&tried, began),
             has_seen_holder: false,
+            contended: None,
             servers: Vec::new(),
         };
         let mut limit = patience;
@@ -304,6 +305,7 @@ impl Job {
             if let Some(again) = host.marked_for().await? {
                 return Ok(JobTurn::DoneElsewhere(again));
             }
+            let refused = host.best_reason(refused);
             let is_contended = matches!(refused, AcquireError::Contended { .. });
             host.has_seen_holder |= is_contended;
             let is_running = match self.replication() {
@@ -532,6 +534,8 @@ struct WaitingHost<'a> {
     began: Instant,
     doubt: Option<Doubt>,
     has_seen_holder: bool,
+    /// The last `Contended` error, as long as each later look for the mark has shown a holder.
+    contended: Option<AcquireError>,
     /// The first known server of each voter.
     servers: Vec<Option<RunId>>,
 }
@@ -539,6 +543,20 @@ struct WaitingHost<'a> {
 impl WaitingHost<'_> {
     fn waited(&self) -> Duration {
         self.job.now().duration_since(self.began)
+    }
+
+    /// The last request may have had no time for an answer. If the look after it has shown a holder, the nodes are not to blame.
+    fn best_reason(&mut self, refused: AcquireError) -> AcquireError {
+        if matches!(refused, AcquireError::Contended { .. }) {
+            self.contended = Some(refused.clone());
+        } else if let AcquireError::Deadline { refusal } | AcquireError::Unreachable { refusal } =
+            &refused
+            && !refusal.has(|it| *it != Problem::Silent)
+            && let Some(contended) = self.contended.take()
+        {
+            return contended;
+        }
+        refused
     }
 
     /// Whether a mark may have come and gone since this host last knew that the job was not done.
@@ -642,13 +660,14 @@ impl WaitingHost<'_> {
         }
     }
 
-    /// How long the marks of the job still keep every host from getting its lock. Also updates `doubt` and `has_seen_holder`.
+    /// How long the marks of the job still keep every host from getting its lock. Also notes what the answers show.
     ///
     /// # Errors
     /// Too many nodes refuse permanently to show the mark.
     async fn marked_for(&mut self) -> Result<Option<Duration>, AcquireError> {
         let job = self.job;
         let (client, asked) = (job.request.client(), job.now());
+        let contended = self.contended.take();
         let Some(status) = job.look_for_mark().await else {
             let nodes = client.nodes().into_iter();
             let unusable = nodes.filter_map(|it| Some((it.name, it.problem?)));
@@ -656,7 +675,9 @@ impl WaitingHost<'_> {
             return Ok(None);
         };
         self.note_servers(&status);
-        self.has_seen_holder |= matches!(status.holder, Holder::Held { .. });
+        if matches!(status.holder, Holder::Held { .. }) {
+            (self.has_seen_holder, self.contended) = (true, contended);
+        }
         let blocking = job.marks_to_block(&status);
         let mut marks: Vec<_> = status.nodes.iter().filter_map(|it| mark(&it.1)).collect();
         marks.sort_unstable();

@@ -3581,3 +3581,17 @@ fn a_ticket_has_the_token_and_the_rest_of_the_lease() {
     let without_key = text.replace(":other:", "::");
     assert_eq!(without_key.parse::<Ticket>(), Err(TicketError));
 }
+
+/// The first try and the first look take two round trips. The rest of the patience is too short for another answer.
+#[test]
+fn a_distant_host_reports_the_holder_of_a_job() {
+    for round_trip in [200, 260, 300, 400, 490, 600] {
+        let world = Hosts::new(3, 0).distant(&[round_trip; 3]);
+        let [holder, host] = connected(&world);
+        pass(&world, SECOND * 10);
+        let _guard = world.run(holder.lock("job").acquire()).unwrap();
+        let job = host.job("job").every(INTERVAL);
+        let turn = world.run(async move { job.acquire_within(SECOND).await });
+        assert_matches!(turn, Err(AcquireError::Contended { .. }), "{round_trip} ms");
+    }
+}
