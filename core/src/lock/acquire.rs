@@ -938,11 +938,16 @@ impl Acquisition {
         // previous round and this round was short, use this round, but do not count its silent nodes as failed.
         let age = cx.now.duration_since(round.started);
         let queued = round.started.duration_since(self.received);
-        let was_short = age < queued.max(cx.round_took * 2);
+        // Nodes that have refused `SET` have answered. They need a second round trip for the script, and get twice the time.
+        let asked_twice = pending.asked_twice.intersection(pending.pending());
+        let answered = pending.voted().union(asked_twice);
+        let awaits_script = !asked_twice.is_empty() && pending.group.suffices_with(answered);
+        let was_short = awaits_script || age < queued.max(cx.round_took * 2);
+        let is_young = age / (1 + u32::from(awaits_script)) < cx.config.timing.stall_after;
         let earlier = self.history().last_round.or(was_short.then_some(pending));
         // if this round has won, report this one: it has failed only because it waits for a holder whose key was deleted
         let judged = earlier
-            .filter(|_| age < cx.config.timing.stall_after && pending.decision() != Decision::Won)
+            .filter(|_| is_young && pending.decision() != Decision::Won)
             .unwrap_or(round);
         let reason = self.failure(cx, &judged);
         self.fail(cx, &judged, reason)

@@ -3595,3 +3595,19 @@ fn a_distant_host_reports_the_holder_of_a_job() {
         assert_matches!(turn, Err(AcquireError::Contended { .. }), "{round_trip} ms");
     }
 }
+
+/// The nodes refuse `SET` after one round trip. The time to wait ends before the script has said why.
+#[test]
+fn nodes_that_have_refused_set_are_not_called_unreachable() {
+    for (round_trip, patience) in [(300, 500), (600, 900), (600, 1_100), (900, 1_500)] {
+        let world = Hosts::new(3, 0).distant(&[round_trip; 3]);
+        let [holder, client] = connected(&world);
+        pass(&world, SECOND * 10);
+        let _guard = world.run(holder.lock("key").acquire()).unwrap();
+        // a client uses `SET` only after its first script
+        world.run(client.lock("key").try_acquire()).unwrap_err();
+        let patience = Duration::from_millis(patience);
+        let result = world.run(client.lock("key").acquire_within(patience));
+        assert_matches!(result, Err(AcquireError::Deadline { .. }), "{patience:?}");
+    }
+}
