@@ -179,7 +179,8 @@ impl AllOrNothing {
     ///
     /// After the first refusal, the caller waits for a busy part for up to an eighth of the patience. After the fourth refusal, it
     /// waits for up to the whole patience. It may wait longer: up to four times as long as its last round of single tries
-    /// took, or was allowed to take if it timed out. While it holds or asks for several parts, no try or wait gets more than half of the remaining time.
+    /// took, or was allowed to take if it timed out. While it holds or asks for several parts, no try or wait gets more than
+    /// half of the remaining time.
     ///
     /// With [`Wait::Try`], the patience does not apply: the acquisition ends when one part is refused or all are granted. If both
     /// `wait` and `patience` are endless, a caller that holds a part tries the other parts, but does not wait for them. An endless
