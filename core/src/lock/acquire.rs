@@ -943,7 +943,8 @@ impl Acquisition {
         let answered = pending.voted().union(asked_twice);
         let awaits_script = !asked_twice.is_empty() && pending.group.suffices_with(answered);
         let was_short = awaits_script || age < queued.max(cx.round_took * 2);
-        let is_young = age / (1 + u32::from(awaits_script)) < cx.config.timing.stall_after;
+        let round_trips = if awaits_script { 2 } else { 1 };
+        let is_young = age / round_trips < cx.config.timing.stall_after;
         let earlier = self.history().last_round.or(was_short.then_some(pending));
         // if this round has won, report this one: it has failed only because it waits for a holder whose key was deleted
         let judged = earlier

@@ -587,7 +587,7 @@ impl Locks {
         // A handover may fail because of its release. A failed `ZADD` does not undo its `SET`.
         let is_forbidden = command.release.is_none()
             && matches!(&answer, RoundAnswer::Script(Err(it)) | RoundAnswer::Set(Err(it))
-                if it.server().is_some_and(|it| it.kind() == ErrorKind::Permanent));
+                if it.is_permanent());
         self.cx.nodes.note_round(node, command, is_forbidden);
         match &answer {
             RoundAnswer::RaiseCounter(Err(error))

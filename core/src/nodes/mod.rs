@@ -364,11 +364,11 @@ impl Nodes {
 
     /// Notes the answer of a node to a renewal or a release.
     pub(crate) fn note_error(&mut self, node: NodeId, error: Option<&CommandError>) {
-        let error = error.and_then(CommandError::server);
-        if error.is_some_and(|it| it.kind() == ErrorKind::Permanent) {
+        if error.is_some_and(CommandError::is_permanent) {
             // The user may have lost the permission for scripts. Then `SET` would grant locks that it can't renew or release.
             self.needs_no_script.remove(node);
         }
+        let error = error.and_then(CommandError::server);
         if let Some(entry) = self.entries.get_mut(node.index())
             && entry.last_error.as_ref() != error
         {

@@ -165,6 +165,11 @@ impl CommandError {
         }
     }
 
+    /// Whether the server has refused the command with a permanent error.
+    pub(crate) fn is_permanent(&self) -> bool {
+        matches!(self, Self::Refused(error) if error.kind() == ErrorKind::Permanent)
+    }
+
     /// Whether the server does not know the script, and needs its text.
     pub(crate) fn is_no_script(&self) -> bool {
         matches!(self, Self::Refused(error) if error.kind() == ErrorKind::NoScript)
