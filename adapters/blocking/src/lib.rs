@@ -49,8 +49,8 @@ impl BlockingClient {
         BlockingRequest(self.0.lock_all(keys))
     }
 
-    /// Returns who holds the lock `key`, without acquiring it. A new client waits only 500 ms for its connections;
-    /// [`ready`](Self::ready) can wait longer.
+    /// Returns the holder of the lock `key`. It does not acquire the lock. A new client waits only 500 ms for its connections. To
+    /// wait longer, call [`ready`](Self::ready) first.
     ///
     /// # Errors
     /// The key is not valid for a lock, the client is closed, or too many inspections are pending.
@@ -58,8 +58,9 @@ impl BlockingClient {
         block_on(self.0.inspect(key))
     }
 
-    /// Takes a lock away from its holder, who notices this at its next renewal. Returns who has the lock afterwards:
-    /// `Ok` does not mean that it is free. If the nodes are distant, call [`ready`](Self::ready) first.
+    /// Takes a lock away from its holder. The holder notices this at its next renewal. Returns the state of the lock afterwards.
+    /// `Ok` does not mean that the lock is free. If the nodes are distant, call [`ready`](Self::ready) first.
+    ///
     /// If keys without a quorum block the lock, this first waits for up to 5 s; see [`Client::unlock`](quorlock_tokio::Client::unlock).
     ///
     /// # Errors

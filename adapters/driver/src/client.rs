@@ -88,8 +88,8 @@ impl Client {
         Request::new(Arc::clone(&self.handle), Keys::new(keys))
     }
 
-    /// Returns who holds the lock `key`, without acquiring it. The answer may be out of date when it arrives: to act on it,
-    /// acquire the lock.
+    /// Returns the holder of the lock `key`. It does not acquire the lock. The answer may be out of date when it arrives: to act
+    /// on it, acquire the lock.
     ///
     /// This asks all connected nodes that vote on the key, also those in quarantine. In the first 500 ms of a client, it waits
     /// for the connections that it needs; [`ready`](Self::ready) can wait longer. It waits as long for a new primary of a
