@@ -3,10 +3,12 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::mem;
+use core::time::Duration;
 
+use crate::nodes::Nodes;
 use crate::nodes::id::{NodeId, NodeSet};
 use crate::quorum::Group;
-use crate::time::Instant;
+use crate::time::{Instant, Ttl};
 use crate::util::timers::Timers;
 
 /// Locks that wait, by their index. Each group of voters has its own queue, so that a silent node of a cluster only holds up its
@@ -71,15 +73,37 @@ const LOCKS_PER_RENEWAL: usize = 8;
 /// A client with 10,000 locks must not send 10,000 renewals at once to a slow server: every acquisition and release would have to
 /// wait behind them. The wait does not shorten the new lease, which counts from the start of the renewal. But the present lease
 /// can expire during the wait.
+///
+/// A node can answer only one batch of renewals in a round trip. If it is so distant that all batches together would take more than half
+/// of a lease, the client makes them larger.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Renewals {
     /// The number of renewals that each node has not answered yet.
     unanswered: BTreeMap<NodeId, usize>,
+    /// The usual lease, divided by the number of locks. `None` until the client has had enough locks to reach a limit.
+    lease_per_lock: Option<Duration>,
     /// The locks that wait, by the end of their validity.
     pub(crate) waiting: Backlog,
 }
 
 impl Renewals {
+    /// A lock with this lease wants a renewal, in a client with this many locks. The usual lease is a moving average, so a few short
+    /// leases do not raise the limits for all locks.
+    pub(crate) fn note_lease(&mut self, ttl: Ttl, locks: usize) {
+        if locks > BASE_RENEWAL_LIMIT {
+            let new = ttl.as_duration() / u32::try_from(locks).unwrap_or(u32::MAX);
+            let old = self.lease_per_lock.unwrap_or(new);
+            self.lease_per_lock = Some((old * 63 + new) / 64);
+        }
+    }
+
+    /// How many renewals start in this `span` if each lock is renewed `per_lease` times in a lease.
+    pub(crate) fn expected_in(&self, span: Duration, per_lease: u32) -> usize {
+        let span = span.as_nanos() * u128::from(per_lease);
+        let count = self.lease_per_lock.map(|it| span / it.as_nanos().max(1));
+        usize::try_from(count.unwrap_or(0)).unwrap_or(usize::MAX)
+    }
+
     /// Counts a renewal to these nodes.
     pub(crate) fn sent(&mut self, to: NodeSet) {
         for node in to {
@@ -99,17 +123,26 @@ impl Renewals {
     }
 
     /// Takes the most urgent lock that waits for this node, if there is capacity for it in a client with this many locks.
-    pub(crate) fn next(&mut self, node: NodeId, locks: usize) -> Option<usize> {
+    pub(crate) fn next(&mut self, nodes: &Nodes, node: NodeId, locks: usize) -> Option<usize> {
         let mut waiting = mem::take(&mut self.waiting);
-        let next = waiting.next(|it| it.voters.contains(node) && self.have_capacity(it, locks));
+        let has_capacity = |group| self.have_capacity(group, locks, |it| nodes.round_trip(it));
+        let next = waiting.next(|it| it.voters.contains(node) && has_capacity(it));
         self.waiting = waiting;
         next
     }
 
     /// Whether a quorum of `group` can take another renewal from a client with this many locks.
-    pub(crate) fn have_capacity(&self, group: Group, locks: usize) -> bool {
+    pub(crate) fn have_capacity(
+        &self,
+        group: Group,
+        locks: usize,
+        round_trip: impl Fn(NodeId) -> Duration,
+    ) -> bool {
         let most = BASE_RENEWAL_LIMIT.max(locks / LOCKS_PER_RENEWAL);
-        let is_full = |node: &NodeId| self.pending_on(*node) >= most;
+        let is_full = |&node: &NodeId| {
+            let pending = self.pending_on(node);
+            pending >= most && pending >= self.expected_in(round_trip(node), 2)
+        };
         group.suffices_without(group.voters.iter().filter(is_full).collect())
     }
 }
@@ -118,7 +151,6 @@ impl Renewals {
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use super::*;
-    use core::time::Duration;
 
     fn node(index: usize) -> NodeId {
         NodeId::new(index).unwrap()
@@ -155,17 +187,42 @@ mod tests {
     #[test]
     fn there_is_capacity_while_a_quorum_answers() {
         let group = Group::new(NodeSet::first(3), 2);
+        let near = |_| Duration::ZERO;
         let mut renewals = Renewals::default();
         for _ in 0..BASE_RENEWAL_LIMIT {
-            assert!(renewals.have_capacity(group, 1));
+            assert!(renewals.have_capacity(group, 1, near));
             renewals.sent(NodeSet::first(2));
         }
-        assert!(!renewals.have_capacity(group, BASE_RENEWAL_LIMIT * LOCKS_PER_RENEWAL));
+        assert!(!renewals.have_capacity(group, BASE_RENEWAL_LIMIT * LOCKS_PER_RENEWAL, near));
         assert!(
-            renewals.have_capacity(group, (BASE_RENEWAL_LIMIT + 1) * LOCKS_PER_RENEWAL),
+            renewals.have_capacity(group, (BASE_RENEWAL_LIMIT + 1) * LOCKS_PER_RENEWAL, near),
             "more locks raise the limit"
         );
         renewals.answered(node(1));
-        assert!(renewals.have_capacity(group, 1), "node 0 alone is full");
+        assert!(
+            renewals.have_capacity(group, 1, near),
+            "node 0 alone is full"
+        );
+    }
+
+    /// The limit of a client with 8,000 locks. One in a thousand has a short lease.
+    fn limit(lease_ms: u32, round_trip_ms: u64) -> usize {
+        let group = Group::new(NodeSet::first(1), 1);
+        let mut renewals = Renewals::default();
+        for lock in 1..=8_000 {
+            let lease_ms = if lock % 1_000 == 0 { 100 } else { lease_ms };
+            renewals.note_lease(Ttl::from_millis(lease_ms), 8_000);
+        }
+        while renewals.have_capacity(group, 8_000, |_| Duration::from_millis(round_trip_ms)) {
+            renewals.sent(group.voters);
+        }
+        renewals.pending_on(node(0))
+    }
+
+    #[test]
+    fn the_limit_rises_only_if_all_renewals_would_take_more_than_half_of_a_lease() {
+        assert_eq!(limit(10_000, 600), BASE_RENEWAL_LIMIT);
+        assert_eq!(limit(2_000, 100), BASE_RENEWAL_LIMIT);
+        assert!((2_000..2_100).contains(&limit(2_000, 250)));
     }
 }

@@ -229,10 +229,13 @@ impl Context {
         self.max_unsent() + self.uncounted_on(node)
     }
 
-    /// The number of unanswered renewals on a node, up to [`max_unsent`](Self::max_unsent). They do not count against the limit
-    /// for acquires, because a client with many locks keeps that many pending for seconds.
+    /// How many unanswered renewals on a node do not count against the limit for acquires. A client with many locks keeps
+    /// [`max_unsent`](Self::max_unsent) of them pending for seconds. A distant node always has those of one round trip.
     pub(crate) fn uncounted_on(&self, node: NodeId) -> usize {
-        self.renewals.pending_on(node).min(self.max_unsent())
+        // a lock is renewed after a quarter of its lease at the earliest
+        let in_transit = self.renewals.expected_in(self.nodes.round_trip(node), 4);
+        let most = self.max_unsent().max(in_transit);
+        self.renewals.pending_on(node).min(most)
     }
 
     /// Backpressure: returns a function that tells whether a group has capacity, so that a round may start now.

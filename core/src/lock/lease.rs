@@ -509,7 +509,9 @@ impl Lease {
     /// urgent lease go on. `locks` is the number of locks in the client.
     pub(crate) fn renew_or_queue(&mut self, cx: &mut Context, locks: usize) {
         let group = cx.group(&self.keys, cx.nodes.connected);
-        if cx.renewals.have_capacity(group, locks) {
+        cx.renewals.note_lease(self.wanted, locks);
+        let round_trip = |node| cx.nodes.round_trip(node);
+        if cx.renewals.have_capacity(group, locks, round_trip) {
             self.renew_or_retry(cx);
         } else {
             self.renew_at = Instant::NEVER;

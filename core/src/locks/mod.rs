@@ -735,7 +735,7 @@ impl Locks {
     fn renew_waiting(&mut self, node: NodeId) {
         self.cx.renewals.answered(node);
         let locks = self.table.entries.len();
-        while let Some(index) = self.cx.renewals.next(node, locks) {
+        while let Some(index) = self.cx.renewals.next(&self.cx.nodes, node, locks) {
             if let Some(id) = self.table.entries.id_at(index) {
                 self.with_lease(id, |lease, cx| lease.renew_or_queue(cx, locks));
             }

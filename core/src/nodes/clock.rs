@@ -17,6 +17,8 @@ pub(crate) struct ServerClock {
     pub(crate) at: Instant,
     /// When the command of the last reading was sent.
     pub(super) asked: Instant,
+    /// The shortest round trip of all readings. The first reading is part of the handshake, so it waits behind no lock.
+    pub(super) round_trip: Duration,
 }
 
 /// How far a server's clock has moved against ours, beyond the drift.
@@ -30,19 +32,22 @@ pub(crate) enum ClockJump {
 
 impl ServerClock {
     pub(crate) fn new(sample: ClockSample, drift: Drift) -> Self {
+        let round_trip = sample.heard.duration_since(sample.asked);
         // the server may have read its clock at once, and gained time until we read the answer
-        let gained = micros(drift.rate_over(sample.heard.duration_since(sample.asked)));
+        let gained = micros(drift.rate_over(round_trip));
         Self {
             low: offset(sample.server_us, sample.heard),
             high: offset(sample.server_us, sample.asked).saturating_add(gained),
             at: sample.heard,
             asked: sample.asked,
+            round_trip,
         }
     }
 
     /// Adds a new sample. Returns the jump if the clock has moved by more than the drift allows.
     pub(crate) fn follow(&mut self, sample: ClockSample, drift: Drift) -> Option<ClockJump> {
-        let new = Self::new(sample, drift);
+        let mut new = Self::new(sample, drift);
+        new.round_trip = new.round_trip.min(self.round_trip);
         // counted from the origin, so that the fractions of a µs add up if samples come often
         let drift_at = |at: Instant| micros(drift.rate_over(at.duration_since(Instant::ORIGIN)));
         let slack = (drift_at(sample.heard) - drift_at(self.at)).max(0);
@@ -155,6 +160,7 @@ mod tests {
         assert_eq!(clock.follow(late, Drift::DEFAULT), None);
         let slow = sample(10_001_000, 20_000_000, 19_999_000, 0);
         assert_eq!(clock.follow(slow, Drift::DEFAULT), None);
+        assert_eq!(clock.round_trip, Duration::from_micros(100));
         let now = Instant::since_origin(Duration::from_secs(20));
         let error = EPOCH + 20_000_000 - clock.at_least(now);
         assert!(

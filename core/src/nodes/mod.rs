@@ -548,6 +548,11 @@ impl Nodes {
         clock.is_some_and(|it| it.is_inexact(longest_lag(self.config.max_ttl)))
     }
 
+    /// The shortest round trip to the server of a node; zero if the client can't read its clock.
+    pub(crate) fn round_trip(&self, node: NodeId) -> Duration {
+        self.clock(node).map_or(Duration::ZERO, |it| it.round_trip)
+    }
+
     /// The clock of a node whose acquires have a deadline. They need one if the client can't end its old connections.
     pub(crate) fn clock_for_deadlines(&self, node: NodeId) -> Option<&ServerClock> {
         let is_at_risk = self.info(node).is_some_and(|info| !info.can_kill);

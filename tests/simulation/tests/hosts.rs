@@ -3611,3 +3611,24 @@ fn nodes_that_have_refused_set_are_not_called_unreachable() {
         assert_matches!(result, Err(AcquireError::Deadline { .. }), "{patience:?}");
     }
 }
+
+/// If the client sent an eighth of its renewals in each round trip, all leases would end.
+#[test]
+fn a_client_keeps_thousands_of_locks_on_a_distant_node_and_gets_more() {
+    let world = Hosts::new(1, 0).distant(&[250]);
+    let limits = Limits {
+        in_flight: 4_096,
+        ..Limits::DEFAULT
+    };
+    let client = world.builder().limits(limits).build().unwrap();
+    let request = |number| client.lock(format!("{number}")).ttl(SECOND * 2);
+    let ask = |number| world.spawn(request(number).acquire_within(SECOND * 10));
+    let tasks: Vec<_> = (0..9_000).map(ask).collect();
+    let guards: Vec<_> = tasks.into_iter().map(|it| world.run(it).unwrap()).collect();
+    pass(&world, SECOND * 4);
+    assert!(guards.iter().all(Guard::is_held));
+    for number in 9_000..9_005 {
+        let guard = world.run(ask(number)).unwrap();
+        assert!(guard.grant().waited < SECOND / 3);
+    }
+}
