@@ -123,7 +123,7 @@ impl Observer {
         // most of the time is needed to connect
         let patience = (args.wait / 4).max(Duration::from_millis(2));
         let timing = Timing {
-            // times out before --wait, so that the command can report a silent node
+            // shorter than --wait, so that the command can report a silent node
             connect_timeout: (args.wait / 10 * 7).max(patience),
             round_timeout: patience,
             ..Timing::DEFAULT

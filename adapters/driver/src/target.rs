@@ -27,8 +27,8 @@ use crate::runtime::{Alarm, Runtime, Stream, within, write_all};
 use crate::tls::Tls;
 use crate::watched::locked;
 
-/// How long a sentinel may take to answer, including the lookup of its name and the TLS handshake. By default, the whole
-/// connection to the primary may take a second more.
+/// How long a sentinel may take to answer, including the lookup of its name and the TLS handshake. By default, that leaves a
+/// second to open the connection to the primary.
 const PATIENCE: Duration = Duration::from_secs(4);
 
 /// When fewer than half of the sentinels have named a primary, the client waits this long for the others.

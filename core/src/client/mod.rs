@@ -276,9 +276,7 @@ impl CoreClient {
         if let Some(link) = self.link(conn)
             && link.phase == LinkPhase::Connecting
         {
-            link.phase = LinkPhase::Handshake;
-            link.session.open(now);
-            link.check_at = link.check_handshake_at(now);
+            link.begin_handshake(now);
         }
     }
 
@@ -751,8 +749,7 @@ impl CoreClient {
             link.conn = Some(conn);
             link.phase = LinkPhase::Connecting;
             link.timeout_reason = None;
-            link.connect_ends = self.locks.cx.now + self.config.timing.connect_timeout;
-            link.check_at = link.connect_ends;
+            link.check_at = self.locks.cx.now + self.config.timing.connect_timeout;
             self.outputs.push_back(Output::Connect(conn));
         }
     }

@@ -85,8 +85,8 @@ pub(crate) struct Link {
     has_new_credentials: bool,
     /// The end of the last connection that completed its handshake. A new node of a cluster inherits it from the others.
     pub(crate) worked_until: Option<Instant>,
-    /// The deadline of the present attempt to connect, with its handshake.
-    pub(crate) connect_ends: Instant,
+    /// The deadline of the present handshake.
+    handshake_ends: Instant,
     /// How many more silent handshakes a probe may end; see [`HANDSHAKE_PROBES`]. Zero if the node has never worked.
     handshake_probes: u8,
     /// What the adapter has said about a timeout of the present attempt to connect.
@@ -177,7 +177,7 @@ impl Link {
             needs_login: false,
             has_new_credentials: false,
             worked_until: None,
-            connect_ends: Instant::NEVER,
+            handshake_ends: Instant::NEVER,
             handshake_probes: 0,
             timeout_reason: None,
             server_name: None,
@@ -315,6 +315,15 @@ impl Link {
         self.check_at = now + random.jitter(pause);
     }
 
+    /// The connection is established. The handshake has its own time limit: sentinels, a name server or TLS may have used up most of
+    /// the time to connect, and would do so in each attempt.
+    pub(crate) fn begin_handshake(&mut self, now: Instant) {
+        self.phase = LinkPhase::Handshake;
+        self.handshake_ends = now + self.timing.connect_timeout;
+        self.session.open(now);
+        self.check_at = self.check_handshake_at(now);
+    }
+
     /// The handshake has succeeded, or the node answers again.
     pub(crate) fn succeed(&mut self, now: Instant) {
         if self.phase == LinkPhase::Handshake {
@@ -322,7 +331,7 @@ impl Link {
             // If this handshake was slow, the next may be too, and a probe would end it by mistake. Each mistake costs about a
             // second, so allow only one.
             let began = self
-                .connect_ends
+                .handshake_ends
                 .saturating_sub(self.timing.connect_timeout);
             let was_slow = began + self.timing.stall_after < now;
             self.handshake_probes = if was_slow { 1 } else { HANDSHAKE_PROBES };
@@ -387,7 +396,7 @@ impl Link {
                 let reason = self.timeout_reason.as_deref();
                 LinkDuty::Disconnect(reason.unwrap_or("it took too long to connect"))
             }
-            LinkPhase::Handshake if self.connect_ends <= now => {
+            LinkPhase::Handshake if self.handshake_ends <= now => {
                 LinkDuty::Disconnect(self.session.explain_timeout())
             }
             LinkPhase::Handshake => self.handshake_health(now),
@@ -409,17 +418,17 @@ impl Link {
     /// worked before, leases may depend on it, so the client probes it before the deadline.
     pub(crate) fn check_handshake_at(&self, now: Instant) -> Instant {
         if self.handshake_probes > 0 {
-            self.connect_ends.min(now + self.timing.stall_after)
+            self.handshake_ends.min(now + self.timing.stall_after)
         } else {
-            self.connect_ends
+            self.handshake_ends
         }
     }
 
     fn handshake_health(&self, now: Instant) -> LinkDuty<'_> {
         match self.probe_answered_at.map(|at| at + LAST_CHANCE) {
-            _ if self.session.has_answered() => LinkDuty::LookAt(self.connect_ends),
+            _ if self.session.has_answered() => LinkDuty::LookAt(self.handshake_ends),
             Some(dead_at) if dead_at <= now => LinkDuty::Disconnect(ONLY_THIS_IS_SILENT),
-            Some(dead_at) => LinkDuty::LookAt(dead_at.min(self.connect_ends)),
+            Some(dead_at) => LinkDuty::LookAt(dead_at.min(self.handshake_ends)),
             None => LinkDuty::Probe(self.check_handshake_at(now)),
         }
     }

@@ -280,6 +280,31 @@ fn the_reason_for_a_timeout_counts_only_for_its_attempt() {
     assert_eq!(problem, "not connected: it took too long to connect");
 }
 
+/// Distant sentinels need that long in each attempt.
+#[test]
+fn a_slow_connect_does_not_shorten_the_time_for_the_handshake() {
+    let mut wire = Wire::new(config(1));
+    wire.asked_to_connect();
+    wire.to(at(4_000));
+    wire.client.handle_connected(wire.now, wire.conn);
+    wire.sent();
+    wire.to(at(8_999));
+    assert_eq!(wire.asked(), None);
+    wire.to(at(9_000));
+    assert_eq!(wire.asked(), Some(Output::Disconnect(wire.conn)));
+}
+
+#[test]
+fn a_node_that_has_moved_is_not_said_to_have_hung_up() {
+    let mut wire = Wire::new(config(1));
+    wire.connect();
+    wire.client.handle_moved(wire.now, wire.conn, "a failover");
+    let problem = wire.client.problem(wire.now, node(0)).unwrap();
+    assert_eq!(problem.to_string(), "not connected: a failover");
+    wire.to(at(100));
+    wire.asked_to_connect();
+}
+
 /// A proxy hangs up while its server restarts, and a server pauses writes during a failover.
 #[test]
 fn a_server_that_has_answered_before_is_not_suspected_of_tls() {
