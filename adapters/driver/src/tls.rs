@@ -336,9 +336,19 @@ impl ResolvesClientCert for PemFiles<CertifiedKey, 2> {
 fn provider() -> Result<Arc<CryptoProvider>, TlsError> {
     let provider = CryptoProvider::get_default().cloned();
     #[cfg(feature = "tls")]
-    #[expect(deprecated, reason = "the recommended provider takes minutes to build")]
-    let provider = provider.or_else(|| Some(Arc::new(rustls::crypto::ring::default_provider())));
+    let provider = provider.or_else(|| Some(Arc::new(default_provider())));
     provider.ok_or(TlsError::NoProvider)
+}
+
+/// `ring`, with X25519 as the first group for the key exchange. The client sends a key only for its first group, and that of `ring`
+/// is P-384. A server with OpenSSL 3.6 then asks for another key, which costs a round trip.
+#[cfg(feature = "tls")]
+fn default_provider() -> CryptoProvider {
+    #[expect(deprecated, reason = "the recommended provider takes minutes to build")]
+    let mut provider = rustls::crypto::ring::default_provider();
+    let groups = &mut provider.kx_groups;
+    groups.sort_by_key(|it| it.name() != rustls::NamedGroup::X25519);
+    provider
 }
 
 fn read(path: &PathBuf) -> Result<Vec<u8>, TlsError> {

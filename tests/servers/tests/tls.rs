@@ -20,8 +20,9 @@ use futures_lite::future::{self, block_on};
 use futures_rustls::TlsAcceptor;
 use futures_rustls::pki_types::pem::PemObject;
 use futures_rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use futures_rustls::rustls::crypto::ring;
 use futures_rustls::rustls::server::WebPkiClientVerifier;
-use futures_rustls::rustls::{RootCertStore, ServerConfig};
+use futures_rustls::rustls::{HandshakeKind, RootCertStore, ServerConfig};
 use quorlock_driver::{Backoff, Builder, Client, Problem, Timing, Tls, Verdict};
 use quorlock_tests::certificates::{Certificates, Flaw};
 use quorlock_tests::conformance::wait_until;
@@ -155,17 +156,41 @@ fn a_task_without_budget_still_sends_its_release() {
     });
 }
 
-/// Speaks TLS for a server that does not support it, and asks clients for a certificate. Returns its port.
-#[expect(deprecated, reason = "the process has one provider of cryptography")]
-fn terminate(certificates: &Certificates, server: SocketAddr) -> u16 {
+/// The TLS of a server that asks clients for a certificate, and agrees on keys only by X25519.
+#[expect(deprecated, reason = "the recommended provider takes minutes to build")]
+fn acceptor(certificates: &Certificates) -> TlsAcceptor {
+    // do not install the provider, because the client would use it too
+    let mut provider = ring::default_provider();
+    provider.kx_groups = vec![ring::kx_group::X25519];
+    let provider = Arc::new(provider);
     let read = |name| CertificateDer::from_pem_slice(&certificates.read(name)).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(read("ca.pem")).unwrap();
-    let clients = WebPkiClientVerifier::builder(roots.into()).build().unwrap();
+    let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
     let key = PrivateKeyDer::from_pem_slice(&certificates.read("server.key")).unwrap();
-    let config = ServerConfig::builder().with_client_cert_verifier(clients);
+    let config = ServerConfig::builder_with_provider(provider);
+    let config = config.with_safe_default_protocol_versions().unwrap();
+    let config = config.with_client_cert_verifier(clients.build().unwrap());
     let config = config.with_single_cert(vec![read("server.pem")], key);
-    let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
+    TlsAcceptor::from(Arc::new(config.unwrap()))
+}
+
+/// Servers with OpenSSL 3.6 ask for another key if the first one is not for X25519. That costs a round trip.
+#[test]
+fn the_first_key_of_the_client_is_for_x25519() {
+    let certificates = Certificates::new(None);
+    let listener = block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+    let url = format!("rediss://{}", listener.local_addr().unwrap());
+    let _client = build(quorlock_tokio::builder(), &url, settings(&certificates));
+    let (stream, _) = block_on(listener.accept()).unwrap();
+    let stream = block_on(acceptor(&certificates).accept(stream)).unwrap();
+    let (_, session) = stream.get_ref();
+    assert_eq!(session.handshake_kind(), Some(HandshakeKind::Full));
+}
+
+/// Speaks TLS for a server that does not support it. Returns its port.
+fn terminate(certificates: &Certificates, server: SocketAddr) -> u16 {
+    let acceptor = acceptor(certificates);
     let listener = smol::block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
     let port = listener.local_addr().unwrap().port();
     let serve = async move |client| -> io::Result<()> {
