@@ -246,12 +246,12 @@ pub(crate) struct AdminConnection {
     patience: Duration,
 }
 
-/// Fails if `work` takes longer than `patience`.
+/// Fails if `work` takes longer than `patience`. The error does not name that time, which is often only the rest of `--wait`.
 pub(crate) async fn within<T>(
     patience: Duration,
     work: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
-    let no_answer = |_| io::Error::other(format!("no answer in {patience:?}: try a longer --wait"));
+    let no_answer = |_| io::Error::other("no answer in time: try a longer --wait");
     timeout(patience, work).await.map_err(no_answer)?
 }
 

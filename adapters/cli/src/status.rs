@@ -195,7 +195,7 @@ async fn take_away(
         match within(left(), Box::pin(observer.is_cut_off(&status))).await {
             Ok(is_cut_off) => kept = is_cut_off.then_some(CUT_OFF),
             Err(error) => complain(format_args!(
-                "the node did not say whether its cluster is down ({error}). Do not repeat unlock: check the lock with `quorlock status`"
+                "do not repeat unlock, but check the lock with `quorlock status`. The node did not say whether its cluster is down: {error}"
             )),
         }
     }

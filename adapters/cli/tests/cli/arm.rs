@@ -176,7 +176,7 @@ fn every_node_is_told_of_within_the_time_given() {
     let answers = armed.answers();
     assert_eq!(outcomes(&answers), ["failed", "armed", "failed"]);
     let error = |index: usize| answers[index]["error"].as_str().unwrap();
-    assert_eq!(error(0), "no answer in 500ms: try a longer --wait");
+    assert_eq!(error(0), "no answer in time: try a longer --wait");
     assert!(error(2).contains("refused"), "{}", error(2));
     assert!(armed.took < Duration::from_secs(5), "{:?}", armed.took);
 }
