@@ -48,7 +48,8 @@ pub struct Replication {
 }
 
 impl Replication {
-    /// How long a node waits by default: 200 ms. A replica without a backlog needs one round trip.
+    /// How long a node waits by default: 200 ms. A replica without a backlog needs one round trip. With `fsync`, it may need 100 ms
+    /// more, and the time to write to its disk.
     pub const TIMEOUT: Duration = Duration::from_millis(200);
 
     /// This many replicas must have each grant in memory, within [`TIMEOUT`](Self::TIMEOUT).
@@ -71,8 +72,8 @@ impl Replication {
     /// `timeout`, but at most 100 ms.
     ///
     /// `WAITAOF` asks the replicas what they have on disk. If a replica reads that request together with a write, it answers before
-    /// the write is on its disk, even with `appendfsync always`. Its next report comes up to a second later. After the `WAIT`, the
-    /// replica has read all writes of this connection.
+    /// the write is on its disk, even with `appendfsync always`. Its next report comes up to a second later. The `WAIT` holds
+    /// the request back until the replica has read all writes of this connection, or until the `WAIT` times out.
     #[must_use]
     pub fn preceding_wait(self) -> Option<Self> {
         self.fsync.then(|| Self {
