@@ -232,10 +232,13 @@ impl Context {
     /// How many unanswered renewals on a node do not count against the limit for acquires. A client with many locks keeps
     /// [`max_unsent`](Self::max_unsent) of them pending for seconds. A distant node always has those of one round trip.
     pub(crate) fn uncounted_on(&self, node: NodeId) -> usize {
-        // a lock is renewed after a quarter of its lease at the earliest
+        let pending = self.renewals.pending_on(node);
+        if pending <= self.max_unsent() {
+            return pending;
+        }
+        // a lock is usually renewed three or four times in a lease
         let in_transit = self.renewals.expected_in(self.nodes.round_trip(node), 4);
-        let most = self.max_unsent().max(in_transit);
-        self.renewals.pending_on(node).min(most)
+        in_transit.clamp(self.max_unsent(), pending)
     }
 
     /// Backpressure: returns a function that tells whether a group has capacity, so that a round may start now.
