@@ -416,7 +416,7 @@ impl Link {
 
     /// When to check a handshake that is pending at `now`. A proxy may accept a connection and never serve it. If the node has
     /// worked before, leases may depend on it, so the client probes it before the deadline.
-    pub(crate) fn check_handshake_at(&self, now: Instant) -> Instant {
+    fn check_handshake_at(&self, now: Instant) -> Instant {
         if self.handshake_probes > 0 {
             self.handshake_ends.min(now + self.timing.stall_after)
         } else {
