@@ -11,6 +11,7 @@ use std::path::Path;
 use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
+use futures_util::future::{TryFutureExt, try_join};
 use quorlock_groups::{MultiGuard, Part, Semaphore, permit_keys};
 use quorlock_tokio::{AcquireError, FencingToken, JobTurn, Keys, Problem, Refusal, Ticket, Timing};
 
@@ -42,7 +43,10 @@ const LAST_LINES: Duration = Duration::from_secs(2);
 /// The longest time that the seeds of a cluster get to show their maps, before the request for the lock.
 const SEEDS: Duration = Duration::from_secs(1);
 
-/// About how long a silent seed delays that request if another seed has answered.
+/// The time that the seeds get in the second check, which runs if the first one was too short for them.
+const DISTANT_SEEDS: Duration = Duration::from_secs(10);
+
+/// About how long a silent seed delays a check if another seed has answered.
 const SILENT_SEED: Duration = Duration::from_millis(100);
 
 /// The most bytes that Linux accepts as the value of `QUORLOCK_TOKENS`, including the final NUL.
@@ -171,11 +175,8 @@ async fn session(
 ) -> Result<Exit, Failed> {
     let what = "the process that watches the command can't be started";
     let mut supervisor = Supervisor::start(signals).map_err(|error| Failed::system(what, error))?;
-    tokio::select! {
-        biased;
-        failed = poll_fn(|cx| supervisor.poll_interrupted(cx, keys)) => return Err(failed),
-        checked = check_seeds(args, secrets, &groups) => checked?,
-    }
+    let checking = check_seeds(args, secrets, &groups, first_limit_for_seeds(args));
+    let slow_groups = supervisor.unless_interrupted(keys, checking).await?;
     // the clients start only after `check_seeds` has closed its connections, because a server may have room for only one more
     let clients = with_caught_signals_blocked(|| Clients::start(args, secrets, groups, report))?;
     let job = job(args, &clients);
@@ -183,10 +184,14 @@ async fn session(
     // release, so wait for both.
     let replication = args.votes.replicas.replication();
     let patience = replication.map_or(CLOSE, |it| CLOSE.max(it.longest_delay()));
-    let acquiring = acquire(args, keys, &clients, job.as_ref(), &mut supervisor, report);
-    let guard = match acquiring.await {
-        Ok(AcquireOutcome::Lock(guard)) => guard,
-        Ok(AcquireOutcome::DoneElsewhere(again_in)) => {
+    // Distant seeds get a second check while we wait for the lock. If it fails, we drop the request or the guard.
+    let acquiring = try_join(
+        acquire(args, keys, &clients, job.as_ref(), report).map_ok(|it| (it, Instant::now())),
+        check_seeds(args, secrets, &slow_groups, DISTANT_SEEDS),
+    );
+    let (guard, held_since) = match supervisor.unless_interrupted(keys, acquiring).await {
+        Ok(((AcquireOutcome::Lock(guard), granted), _)) => (guard, granted),
+        Ok(((AcquireOutcome::DoneElsewhere(again_in), _), _)) => {
             let is_too_long = args.done_for().is_some_and(|span| again_in > 2 * span);
             report.say(&report::done_elsewhere(keys, again_in, is_too_long));
             clients.close(patience, KEY_STAYS).await;
@@ -197,7 +202,6 @@ async fn session(
             return Err(failed);
         }
     };
-    let held_since = Instant::now();
     // read the clock before the remaining lease, so that a pause can only make the end earlier
     let until = unix_millis(SystemTime::now(), guard.remaining());
     for part in guard.parts() {
@@ -257,33 +261,40 @@ async fn session(
     }
 }
 
-/// Fails if the seeds of a cluster belong to different clusters. The request starts only afterwards, so the seeds get little
-/// time: a sixteenth of `--wait`, but between 250 ms and a second. For a single try, they get a second. They never get more than a
-/// sixteenth of a ticket's lease, or of the time that a job's mark lasts.
-async fn check_seeds(
-    args: &RunArgs,
-    secrets: &Secrets,
-    groups: &[NodeGroup],
-) -> Result<(), Failed> {
+/// The time for the check of the seeds before the request. It is short, because it delays the request: a sixteenth of `--wait`, but
+/// between 250 ms and a second. For a single try, it is a second. It is never more than a sixteenth of a ticket's lease, or of the
+/// time that a job's mark lasts.
+fn first_limit_for_seeds(args: &RunArgs) -> Duration {
     let limit = match args.wait() {
         Duration::ZERO => SEEDS,
         // with a shorter limit, even near seeds may not answer in time
         wait => (wait / 16).clamp(SEEDS / 4, SEEDS),
     };
     let spans = [args.ticket.as_ref().map(Ticket::ttl), args.done_for()];
-    let limit = spans
-        .into_iter()
-        .flatten()
-        .fold(limit, |limit, span| limit.min(span / 16));
-    for group in groups {
-        let urls = group.nodes()?;
+    let spans = spans.into_iter().flatten();
+    spans.fold(limit, |limit, span| limit.min(span / 16))
+}
+
+/// Fails if the seeds of a group belong to different clusters. Returns the groups whose check has needed all of `limit`.
+async fn check_seeds(
+    args: &RunArgs,
+    secrets: &Secrets,
+    groups: &[NodeGroup],
+    limit: Duration,
+) -> Result<Vec<NodeGroup>, Failed> {
+    let mut slow = Vec::new();
+    for group in groups.iter().filter(|_| args.nodes.cluster) {
+        let (urls, began) = (group.nodes()?, Instant::now());
         // each lookup of a host name starts a thread that may outlast the check, so each poll blocks the signals for new threads
         let check = seeds::check(&args.nodes, secrets, &urls, limit, SILENT_SEED);
         let mut check = pin!(check);
         // drops the warnings, because the client reports the nodes that it needs and can't use
         poll_fn(|cx| with_caught_signals_blocked(|| check.as_mut().poll(cx))).await?;
+        if began.elapsed() >= limit {
+            slow.push(group.clone());
+        }
     }
-    Ok(())
+    Ok(slow)
 }
 
 /// The job of `--every` or `--at-least`.
@@ -304,7 +315,7 @@ enum AcquireOutcome {
     Lock(MultiGuard),
 }
 
-/// Waits for the lock until `--wait` is over, a signal arrives, or the keeper dies.
+/// Waits for the lock until `--wait` is over.
 ///
 /// # Errors
 /// The lock was not acquired. The client may still be releasing votes.
@@ -313,7 +324,6 @@ async fn acquire(
     keys: &Keys,
     clients: &Clients,
     job: Option<&quorlock_tokio::Job>,
-    supervisor: &mut Supervisor,
     report: &Report,
 ) -> Result<AcquireOutcome, Failed> {
     let (ttl, patience) = (args.ttl(), args.wait());
@@ -348,8 +358,6 @@ async fn acquire(
     };
     tokio::select! {
         biased;
-        // dropping the future of the request cancels it
-        failed = poll_fn(|cx| supervisor.poll_interrupted(cx, keys)) => Err(failed),
         granted = granted => granted.map_err(|error| refused(&error, keys, args)),
         never = warn_of_own_lock(keys, args.permits, report), if args.embedded.is_none() => never,
     }

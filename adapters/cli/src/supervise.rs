@@ -1,6 +1,7 @@
 //! Runs the command while the lock is held. Sends each new deadline to the [`keeper`](crate::keeper), and passes signals on.
 
 use core::cell::Cell;
+use core::future::poll_fn;
 use core::pin::pin;
 use core::task::{Context, Poll};
 use core::time::Duration;
@@ -66,9 +67,25 @@ impl Supervisor {
         })
     }
 
-    /// Returns an error if a signal or the death of the keeper ends the wait for the lock `keys`. Each poll looks for signals, even
-    /// if the event loop has not reported them yet. So after an early signal, no request is sent, and a ticket stays valid.
-    pub(crate) fn poll_interrupted(&mut self, cx: &mut Context<'_>, keys: &Keys) -> Poll<Failed> {
+    /// Runs `step`, a part of the wait for the lock `keys`.
+    ///
+    /// # Errors
+    /// `step` has failed. Or a signal has arrived or the keeper has died, and then `step` is dropped.
+    pub(crate) async fn unless_interrupted<T>(
+        &mut self,
+        keys: &Keys,
+        step: impl Future<Output = Result<T, Failed>>,
+    ) -> Result<T, Failed> {
+        tokio::select! {
+            biased;
+            failed = poll_fn(|cx| self.poll_interrupted(cx, keys)) => Err(failed),
+            result = step => result,
+        }
+    }
+
+    /// Each poll looks for signals, even if the event loop has not reported them yet. So after an early signal, no request is sent,
+    /// and a ticket stays valid.
+    fn poll_interrupted(&mut self, cx: &mut Context<'_>, keys: &Keys) -> Poll<Failed> {
         if self.signals_came.poll_read_ready(cx).is_ready() {
             drain(&self.signals_came);
             // the next poll stores the waker

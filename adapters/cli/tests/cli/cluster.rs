@@ -155,6 +155,27 @@ fn run_refuses_urls_that_lead_to_different_clusters() {
     assert_eq!((ran.code(), &*ran.stdout), (0, "ran\n"), "{}", ran.stderr);
 }
 
+/// These seeds can't answer within the limit of the check that comes before the request.
+#[test]
+fn run_refuses_distant_urls_that_lead_to_different_clusters() {
+    let servers = [(); 2].map(|()| whole_cluster(Options::new()));
+    let [one, same, other] = [&servers[0], &servers[0], &servers[1]].map(|server| {
+        let proxy = Proxy::start(server.address());
+        proxy.switch_both(Link::Delay(Duration::from_millis(150)));
+        proxy
+    });
+    let arguments = ["--cluster", "--wait=4s", "job", "echo", "ran"];
+    let run = |seeds: [&Proxy; 2]| outcome(quorlock_on("run", &seeds.map(Proxy::url), &arguments));
+    let ran = run([&one, &other]);
+    assert_eq!((ran.code(), &*ran.stdout), (64, ""), "{}", ran.stderr);
+    assert!(ran.stderr.contains("different clusters"), "{}", ran.stderr);
+    for server in &servers {
+        assert_eq!(keys(server), [""; 0], "the lock is released");
+    }
+    let ran = run([&one, &same]);
+    assert_eq!((ran.code(), &*ran.stdout), (0, "ran\n"), "{}", ran.stderr);
+}
+
 /// The check of the seeds and the client must not need their connections at the same time.
 #[test]
 fn run_checks_seeds_that_have_room_for_one_connection() {
