@@ -181,8 +181,8 @@ impl Observer {
             self.wait_for_nodes(rest).await;
             slow
         };
-        let (warnings, slow) = join(seeds, connecting).await;
-        warnings?.iter().for_each(complain);
+        let (answers, slow) = join(seeds, connecting).await;
+        answers?.warnings.iter().for_each(complain);
         let nodes = client.nodes();
         let voting = nodes.iter().filter(|it| it.problem.is_none());
         let has_answered =

@@ -1,7 +1,6 @@
 //! `quorlock run`: acquires the lock, runs the command, releases the lock.
 
-use core::future::{pending, poll_fn};
-use core::pin::pin;
+use core::future::pending;
 use core::time::Duration;
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -13,7 +12,7 @@ use std::time::{Instant, SystemTime};
 use bytes::Bytes;
 use futures_util::future::{TryFutureExt, try_join};
 use quorlock_groups::{MultiGuard, Part, Semaphore, permit_keys};
-use quorlock_tokio::{AcquireError, FencingToken, JobTurn, Keys, Problem, Refusal, Ticket, Timing};
+use quorlock_tokio::{AcquireError, FencingToken, JobTurn, Keys, Problem, Refusal, Timing};
 
 use crate::args::RunArgs;
 use crate::client::{Clients, block_on};
@@ -21,7 +20,7 @@ use crate::deadline::TTL_MIN;
 use crate::exit::{Exit, Failed};
 use crate::nodes::{self, NodeGroup, Secrets};
 use crate::report::{self, Report, start_log, unix_millis};
-use crate::seeds;
+use crate::seeds::SeedCheck;
 use crate::signals::{Signals, with_caught_signals_blocked};
 use crate::supervise::{Ended, Supervisor};
 
@@ -39,15 +38,6 @@ const FIRST_LINES: Duration = Duration::from_millis(100);
 
 /// How long a slow stderr may delay the end of `quorlock`.
 const LAST_LINES: Duration = Duration::from_secs(2);
-
-/// The longest time that the seeds of a cluster get to show their maps, before the request for the lock.
-const SEEDS: Duration = Duration::from_secs(1);
-
-/// The time that the seeds get in the second check, which runs if the first one was too short for them.
-const DISTANT_SEEDS: Duration = Duration::from_secs(10);
-
-/// About how long a silent seed delays a check if another seed has answered.
-const SILENT_SEED: Duration = Duration::from_millis(100);
 
 /// The most bytes that Linux accepts as the value of `QUORLOCK_TOKENS`, including the final NUL.
 const LONGEST_VARIABLE: usize = 128 * 1024 - "QUORLOCK_TOKENS=".len();
@@ -175,23 +165,23 @@ async fn session(
 ) -> Result<Exit, Failed> {
     let what = "the process that watches the command can't be started";
     let mut supervisor = Supervisor::start(signals).map_err(|error| Failed::system(what, error))?;
-    let checking = check_seeds(args, secrets, &groups, first_limit_for_seeds(args));
-    let slow_groups = supervisor.unless_interrupted(keys, checking).await?;
-    // the clients start only after `check_seeds` has closed its connections, because a server may have room for only one more
+    let checking = SeedCheck::before_request(args, secrets, groups.clone());
+    let mut seeds = supervisor.unless_interrupted(keys, checking).await?;
+    // the clients start only after that check has closed its connections, because a server may have room for only one more
     let clients = with_caught_signals_blocked(|| Clients::start(args, secrets, groups, report))?;
     let job = job(args, &clients);
     // If the client ends while a `WAIT` blocks its connection, the server drops the later commands. Two `WAIT`s may come before a
     // release, so wait for both.
     let replication = args.votes.replicas.replication();
     let patience = replication.map_or(CLOSE, |it| CLOSE.max(it.longest_delay()));
-    // Distant seeds get a second check while we wait for the lock. If it fails, we drop the request or the guard.
+    // if the check fails, `try_join` drops the request or the guard
     let acquiring = try_join(
         acquire(args, keys, &clients, job.as_ref(), report).map_ok(|it| (it, Instant::now())),
-        check_seeds(args, secrets, &slow_groups, DISTANT_SEEDS),
+        seeds.during_request(),
     );
     let (guard, held_since) = match supervisor.unless_interrupted(keys, acquiring).await {
-        Ok(((AcquireOutcome::Lock(guard), granted), _)) => (guard, granted),
-        Ok(((AcquireOutcome::DoneElsewhere(again_in), _), _)) => {
+        Ok(((AcquireOutcome::Lock(guard), granted), ())) => (guard, granted),
+        Ok(((AcquireOutcome::DoneElsewhere(again_in), _), ())) => {
             let is_too_long = args.done_for().is_some_and(|span| again_in > 2 * span);
             report.say(&report::done_elsewhere(keys, again_in, is_too_long));
             clients.close(patience, KEY_STAYS).await;
@@ -210,7 +200,11 @@ async fn session(
     }
     report.wait_until_written(FIRST_LINES);
     let variables = variables(&guard, until);
-    let ended = supervisor.run(args, variables, &guard, report).await;
+    let ended = tokio::select! {
+        biased;
+        ended = supervisor.run(args, variables, &guard, report) => ended,
+        never = seeds.during_command(report) => never,
+    };
     if let Ok(Ended::Lost(lost)) = &ended {
         if args.quiet {
             report::failing_nodes(&guard).for_each(|line| report.say(&line));
@@ -259,42 +253,6 @@ async fn session(
         )),
         None => Ok(Exit::of_child(status)),
     }
-}
-
-/// The time for the check of the seeds before the request. It is short, because it delays the request: a sixteenth of `--wait`, but
-/// between 250 ms and a second. For a single try, it is a second. It is never more than a sixteenth of a ticket's lease, or of the
-/// time that a job's mark lasts.
-fn first_limit_for_seeds(args: &RunArgs) -> Duration {
-    let limit = match args.wait() {
-        Duration::ZERO => SEEDS,
-        // with a shorter limit, even near seeds may not answer in time
-        wait => (wait / 16).clamp(SEEDS / 4, SEEDS),
-    };
-    let spans = [args.ticket.as_ref().map(Ticket::ttl), args.done_for()];
-    let spans = spans.into_iter().flatten();
-    spans.fold(limit, |limit, span| limit.min(span / 16))
-}
-
-/// Fails if the seeds of a group belong to different clusters. Returns the groups whose check has needed all of `limit`.
-async fn check_seeds(
-    args: &RunArgs,
-    secrets: &Secrets,
-    groups: &[NodeGroup],
-    limit: Duration,
-) -> Result<Vec<NodeGroup>, Failed> {
-    let mut slow = Vec::new();
-    for group in groups.iter().filter(|_| args.nodes.cluster) {
-        let (urls, began) = (group.nodes()?, Instant::now());
-        // each lookup of a host name starts a thread that may outlast the check, so each poll blocks the signals for new threads
-        let check = seeds::check(&args.nodes, secrets, &urls, limit, SILENT_SEED);
-        let mut check = pin!(check);
-        // drops the warnings, because the client reports the nodes that it needs and can't use
-        poll_fn(|cx| with_caught_signals_blocked(|| check.as_mut().poll(cx))).await?;
-        if began.elapsed() >= limit {
-            slow.push(group.clone());
-        }
-    }
-    Ok(slow)
 }
 
 /// The job of `--every` or `--at-least`.

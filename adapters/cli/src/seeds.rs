@@ -1,25 +1,117 @@
 //! Checks that the URLs of `--cluster` lead to one cluster. Otherwise each client would lock on the cluster that answers first.
 
+use core::future::{pending, poll_fn};
+use core::mem;
+use core::pin::pin;
 use core::time::Duration;
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 
 use futures_util::future::{FutureExt, TryFutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use quorlock_tokio::NodeUrl;
+use quorlock_tokio::{NodeUrl, Ticket};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::args::NodeArgs;
+use crate::args::{NodeArgs, RunArgs};
 use crate::client::{AdminConnection, within};
 use crate::exit::Failed;
-use crate::nodes::Secrets;
+use crate::nodes::{NodeGroup, Secrets};
+use crate::report::{self, Report};
+use crate::signals::with_caught_signals_blocked;
 
 /// If two maps differ, the seeds are asked again after this time. In a cluster with one primary, the maps from before and after a
 /// failover may have no node in common.
 const FAILOVER: Duration = Duration::from_millis(250);
 
+/// The longest time that `run` gives the seeds before its request for the lock.
+const FIRST_LIMIT: Duration = Duration::from_secs(1);
+
+/// The time that `run` gives the seeds in its later checks.
+const LATER_LIMIT: Duration = Duration::from_secs(10);
+
+/// About how long a silent seed delays `run` if another seed has answered.
+const SILENT_SEED: Duration = Duration::from_millis(100);
+
+/// The checks of `quorlock run`. A distant seed looks like a silent one at first, and a silent seed must not delay the command for
+/// long. So there are up to three checks, and each one waits longer.
+pub(crate) struct SeedCheck<'a> {
+    args: &'a NodeArgs,
+    secrets: &'a Secrets,
+    /// The groups in which a seed has not shown its map.
+    unchecked: Vec<NodeGroup>,
+    /// Whether the first check has needed all of its time.
+    has_timed_out: bool,
+}
+
+impl<'a> SeedCheck<'a> {
+    /// The first check. The request waits for it, so the seeds get little time: a sixteenth of `--wait`, but between 250 ms and a
+    /// second. For a single try, they get a second. They never get more than a sixteenth of a ticket's lease, or of the time that
+    /// a job's mark lasts.
+    ///
+    /// # Errors
+    /// The seeds of a group belong to different clusters.
+    pub(crate) async fn before_request(
+        args: &'a RunArgs,
+        secrets: &'a Secrets,
+        mut groups: Vec<NodeGroup>,
+    ) -> Result<Self, Failed> {
+        let limit = match args.wait() {
+            Duration::ZERO => FIRST_LIMIT,
+            // with a shorter limit, even near seeds may not answer in time
+            wait => (wait / 16).clamp(FIRST_LIMIT / 4, FIRST_LIMIT),
+        };
+        let spans = [args.ticket.as_ref().map(Ticket::ttl), args.done_for()];
+        let spans = spans.into_iter().flatten();
+        let limit = spans.fold(limit, |limit, span| limit.min(span / 16));
+        groups.retain(|_| args.nodes.cluster);
+        let mut seeds = Self {
+            args: &args.nodes,
+            secrets,
+            unchecked: groups,
+            has_timed_out: false,
+        };
+        let began = Instant::now();
+        seeds.check_groups(limit, SILENT_SEED).await?;
+        seeds.has_timed_out = began.elapsed() >= limit;
+        Ok(seeds)
+    }
+
+    /// The second check, if the first one has timed out. The command waits for it.
+    ///
+    /// # Errors
+    /// The seeds of a group belong to different clusters.
+    pub(crate) async fn during_request(&mut self) -> Result<(), Failed> {
+        if self.has_timed_out {
+            self.check_groups(LATER_LIMIT, SILENT_SEED).await?;
+        }
+        Ok(())
+    }
+
+    /// The last check, which also waits for a seed that is much slower than the others. The command is running, so this only warns.
+    pub(crate) async fn during_command(&mut self, report: &Report) -> ! {
+        if let Err(failed) = self.check_groups(LATER_LIMIT, Duration::MAX).await {
+            report.say(&report::warning(&failed.error, true));
+        }
+        pending().await
+    }
+
+    async fn check_groups(&mut self, limit: Duration, grace: Duration) -> Result<(), Failed> {
+        for group in mem::take(&mut self.unchecked) {
+            let urls = group.nodes()?;
+            // each lookup of a host name starts a thread that may outlast the check, so each poll blocks the signals for new threads
+            let mut check = pin!(check(self.args, self.secrets, &urls, limit, grace));
+            let answers = poll_fn(|cx| with_caught_signals_blocked(|| check.as_mut().poll(cx)));
+            // drops the warnings, because the client reports the nodes that it needs and can't use
+            if answers.await?.maps.len() < urls.len() {
+                self.unchecked.push(group);
+            }
+        }
+        Ok(())
+    }
+}
+
 /// Asks all seeds for their maps of slots. Each seed has `limit` to answer. If the first answer arrives after a time T, the
-/// others must arrive within 2 T plus `grace`. Returns a warning for each seed that has failed by then.
+/// others must arrive within 2 T plus `grace`.
 ///
 /// # Errors
 /// The maps of two seeds have no node in common, and a second attempt confirms that or gets no map from one of these seeds.
@@ -29,19 +121,19 @@ pub(crate) async fn check(
     urls: &[NodeUrl],
     limit: Duration,
     grace: Duration,
-) -> Result<Vec<String>, Failed> {
+) -> Result<SeedAnswers, Failed> {
     if !args.cluster || urls.len() < 2 {
-        return Ok(Vec::new());
+        return Ok(SeedAnswers::default());
     }
     let seeds: Vec<_> = urls.iter().map(|it| secrets.add_to(it.clone())).collect();
     let with_tls = seeds.iter().filter(|it| it.config().tls).count();
     if 0 < with_tls && with_tls < seeds.len() {
         // The client will refuse these URLs. One of them is mistyped, so do not send the password without TLS.
-        return Ok(Vec::new());
+        return Ok(SeedAnswers::default());
     }
     let first = SeedAnswers::ask(&seeds, limit, grace).await;
     let Some(suspects) = first.disjoint_pair() else {
-        return Ok(first.warnings);
+        return Ok(first);
     };
     sleep(FAILOVER).await;
     let second = SeedAnswers::ask(&seeds, limit, Duration::MAX).await;
@@ -53,16 +145,17 @@ pub(crate) async fn check(
             "{one} and {other} belong to different clusters, so two clients may hold a lock: with --cluster, all URLs must lead to \
              one cluster"
         ))),
-        None => Ok(second.warnings),
+        None => Ok(second),
     }
 }
 
 /// What the seeds have answered in one attempt of [`check`].
 #[derive(Default)]
-struct SeedAnswers {
+pub(crate) struct SeedAnswers {
     /// The ids in each seed's map of slots, by the name of the seed.
     maps: BTreeMap<String, HashSet<Vec<u8>>>,
-    warnings: Vec<String>,
+    /// A warning for each seed that has failed.
+    pub(crate) warnings: Vec<String>,
 }
 
 impl SeedAnswers {

@@ -176,6 +176,19 @@ fn run_refuses_distant_urls_that_lead_to_different_clusters() {
     assert_eq!((ran.code(), &*ran.stdout), (0, "ran\n"), "{}", ran.stderr);
 }
 
+/// Each region has a cluster, and each host would lock on the near one. The command does not wait for the distant seed.
+#[test]
+fn run_warns_of_a_distant_url_that_leads_to_another_cluster() {
+    let servers = [(); 2].map(|()| whole_cluster(Options::new()));
+    let distant = Proxy::start(servers[1].address());
+    distant.switch_both(Link::Delay(Duration::from_millis(200)));
+    let urls = [servers[0].url(), distant.url()];
+    let arguments = ["--cluster", "--quiet", "job", "sleep", "5"];
+    let ran = outcome(quorlock_on("run", &urls, &arguments));
+    assert_eq!(ran.code(), 0, "{}", ran.stderr);
+    assert!(ran.stderr.contains("different clusters"), "{}", ran.stderr);
+}
+
 /// The check of the seeds and the client must not need their connections at the same time.
 #[test]
 fn run_checks_seeds_that_have_room_for_one_connection() {
