@@ -460,8 +460,9 @@ fn explained(error: io::Error) -> io::Error {
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => {
-            "its certificate is for another name: set that name as the server name, or use it in \
-             the URL (a cluster or the sentinels must announce it as well). An IP address must be in an entry `IP:`, not `DNS:`"
+            "its certificate is for another name: use that name in the URL, and let a cluster or the \
+             sentinels announce it. If all servers and sentinels share a name, you can set it as the server name instead. \
+             An IP address must be in an entry `IP:`, not `DNS:`"
         }
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "it needs a client certificate: give one with its key"
