@@ -437,7 +437,7 @@ impl Sentinels {
             let (named, mut reasons) = (primaries(&said), errors(&said));
             let mut late = "too few sentinels have answered in time".to_owned();
             if named.is_empty() && self.tls.is_some() {
-                late += " (if their ports have no TLS, use redis+sentinel://)";
+                late += " (they may be slow, or their ports may have no TLS)";
             }
             reasons.insert(0, late);
             on_step(&reasons.join("; "));

@@ -437,7 +437,7 @@ fn the_error_names_the_step_in_which_an_attempt_to_connect_has_timed_out() {
         (
             builder(),
             format!("rediss+sentinel://{silent}/orders?sentinel=127.0.0.1:1"),
-            "if their ports have no TLS",
+            "their ports may have no TLS",
         ),
     ] {
         let client = builder
