@@ -36,6 +36,9 @@ const NAME_DELAY: Duration = Duration::from_millis(500);
 /// How many states of the lock may wait for the output. That is enough for [`NAME_LIMIT`].
 const BACKLOG: usize = 16;
 
+/// The most errors that `watch` prints while the state stays unknown.
+const MAX_ERRORS: usize = 16;
+
 /// The assumed width of a terminal that does not report one.
 const COLUMNS: u16 = 80;
 
@@ -57,6 +60,8 @@ struct Printed {
     state: String,
     /// When that state began.
     since: String,
+    /// The errors that were printed since then.
+    errors: Vec<String>,
     line: String,
 }
 
@@ -127,10 +132,20 @@ impl Printed {
                 text = format!("{CLEAR}{}\n", self.line);
             }
             self.since = format_rfc3339_seconds(reading.at).to_string();
-            if let Some(error) = why_unknown(&reading.status) {
-                // a line of its own, because a terminal may be too narrow for both
-                text.push_str(&(printable(&format!("{} {error}", self.since)) + "\n"));
+            self.errors.clear();
+        }
+        if let Some(error) = why_unknown(&reading.status)
+            && !args.ask.json
+            && self.errors.len() < MAX_ERRORS
+            && !self.errors.contains(&error)
+        {
+            if self.is_live {
+                text.push_str(CLEAR);
             }
+            // a line of its own, because a terminal may be too narrow for both
+            let at = format_rfc3339_seconds(reading.at);
+            text.push_str(&(printable(&format!("{at} {error}")) + "\n"));
+            self.errors.push(error);
         }
         self.line = printable(&format!("{} {}", self.since, lock.state));
         if self.is_live {

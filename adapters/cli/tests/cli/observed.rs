@@ -468,6 +468,32 @@ fn watch_warns_of_a_password_file_that_has_gone() {
     assert!(told.contains("keeps the former password"), "{told}");
 }
 
+/// The state stays unknown, but the cause changes.
+#[test]
+fn watch_prints_each_new_error_once() {
+    let _turn = turn::take();
+    let server = Server::start(&Options::new());
+    let mut admin = Connection::to(&server);
+    admin.order(&["ACL", "SETUSER", "watcher", "on", ">word", "+@all", "&*"]);
+    let url = format!("redis://watcher:word@{}", server.address());
+    let watch = Running::start(quorlock_on("watch", &[url], &["key"]));
+    let wait_for_readings = |admin: &mut Connection, error| {
+        wait_until(error, || {
+            let stats = admin.call(&["INFO", "errorstats"]);
+            let stats = String::from_utf8_lossy(stats.bytes());
+            stats.contains(error).then_some(())
+        });
+        thread::sleep(Duration::from_secs(2));
+    };
+    wait_for_readings(&mut admin, "NOPERM");
+    admin.call(&["ACL", "DELUSER", "watcher"]);
+    wait_for_readings(&mut admin, "WRONGPASS");
+    watch.signal(Signal::INT);
+    let shown = watch.finish().stdout;
+    let counts = ["NOPERM", "WRONGPASS", " unknown, "].map(|it| shown.matches(it).count());
+    assert_eq!(counts, [1; 3], "{shown}");
+}
+
 #[test]
 fn a_lock_that_can_not_be_read_is_explained() {
     let _turn = turn::take();
