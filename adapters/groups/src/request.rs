@@ -10,7 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::{Either, FutureExt, select, select_all};
 use quorlock_core::{Instant, Wait, server::HashSlot};
-use quorlock_driver::{AcquireError, Client, Guard, KeysError, LostCause, Refusal, Request, Timer};
+use quorlock_driver::{
+    AcquireError, Client, Guard, KeysError, LostCause, Problem, Refusal, Request, Timer,
+};
 
 use crate::all_or_nothing::{AllOrNothing, PartStep, Refused};
 use crate::guard::MultiGuard;
@@ -127,8 +129,8 @@ impl MultiRequest {
     /// Tries for up to `patience`; see [`Request::acquire_within`].
     ///
     /// # Errors
-    /// The error of the part that was refused last; see [`AcquireError`]. The last wait may be shorter than a round trip. Then
-    /// the error may be [`Unreachable`](AcquireError::Unreachable) although the nodes work.
+    /// The error of the part that was refused last; see [`AcquireError`]. If the last wait was too short for an answer, this is
+    /// the error before it, or else [`Deadline`](AcquireError::Deadline).
     pub async fn acquire_within(self, patience: Duration) -> Result<MultiGuard, AcquireError> {
         self.wait(Some(patience)).await
     }
@@ -182,7 +184,7 @@ struct PendingParts {
     client: Client,
     requested: Instant,
     timer: Option<Pin<Box<dyn Timer>>>,
-    /// The error of the part that was refused last.
+    /// The error of the part that was refused last. A wait that was too short for an answer replaces no other error.
     last_error: Option<AcquireError>,
 }
 
@@ -263,7 +265,10 @@ impl PendingParts {
                 }
                 Poll::Ready(Err(error)) => {
                     let refused = refused(&error);
-                    (part.state, self.last_error) = (PartState::Idle, Some(error));
+                    part.state = PartState::Idle;
+                    if self.last_error.is_none() || !names_no_reason(&error) {
+                        self.last_error = Some(error);
+                    }
                     self.locks.handle_refused(now, index, refused);
                     return true;
                 }
@@ -345,6 +350,11 @@ pub(crate) async fn closed(client: Client) {
 fn rank(part: &Request) -> Option<(Option<Arc<str>>, HashSlot, Bytes)> {
     let Refusal { shard, keys, .. } = part.refusal(Duration::ZERO).ok()?;
     Some((shard, HashSlot::of(keys.first()), keys.first().clone()))
+}
+
+/// Whether the time was over before a node had refused or failed.
+fn names_no_reason(error: &AcquireError) -> bool {
+    matches!(error, AcquireError::Deadline { refusal } if !refusal.has(|it| *it != Problem::Silent))
 }
 
 const fn refused(error: &AcquireError) -> Refused {

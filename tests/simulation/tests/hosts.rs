@@ -1631,6 +1631,62 @@ fn a_lock_that_runs_out_of_time_does_not_blame_healthy_nodes() {
     assert!((1..100).contains(&failures), "{failures} failures");
 }
 
+/// The error of a request for the locks `a` and `b`, with a new client for each. A third client holds the keys in `held`, each
+/// for its time.
+fn refusal_of_distant_nodes(
+    round_trip: u64,
+    held: &[(&'static str, Duration)],
+    patience: Duration,
+) -> Option<AcquireError> {
+    let world = Hosts::new(3, 0).distant(&[round_trip; 3]);
+    let [holder, east, west] = [(); 3].map(|()| world.builder().build().unwrap());
+    let held = held.to_vec();
+    world.clone().run(async move {
+        world.sleep(SECOND * 3).await;
+        let mut guards = Vec::new();
+        for (key, span) in held {
+            guards.push((holder.lock(key).acquire().await.unwrap(), span));
+        }
+        let hold = |(guard, span)| {
+            let clock = world.clone();
+            world.spawn(async move {
+                clock.sleep(span).await;
+                drop(guard);
+            })
+        };
+        let _holding: Vec<_> = guards.into_iter().map(hold).collect();
+        let both = MultiRequest::new([east.lock("a"), west.lock("b")]);
+        both.acquire_within(patience).await.err()
+    })
+}
+
+/// No round of these clients has ended yet. Only the handshake has shown how far away the nodes are.
+#[test]
+fn distant_nodes_are_not_unreachable_if_they_had_no_time_to_answer() {
+    for round_trip in [80, 300, 700] {
+        for tenths in 1..40 {
+            let patience = Duration::from_millis(round_trip * tenths / 10);
+            let error = refusal_of_distant_nodes(round_trip, &[], patience);
+            let is_blamed = matches!(error, Some(AcquireError::Unreachable { .. }));
+            assert!(!is_blamed, "{round_trip} ms, {patience:?}: {error:?}");
+        }
+    }
+}
+
+/// The caller gets `a` so late that it has no time to ask for `b`.
+#[test]
+fn a_lock_that_has_waited_for_a_rival_until_shortly_before_its_deadline_is_contended() {
+    for round_trip in [80, 300, 700] {
+        for tenths in 0..40 {
+            let (patience, left) = (SECOND * 10, Duration::from_millis(round_trip * tenths / 10));
+            let held = [("a", patience.saturating_sub(left)), ("b", INTERVAL)];
+            let error = refusal_of_distant_nodes(round_trip, &held, patience);
+            let is_contended = matches!(error, Some(AcquireError::Contended { .. }));
+            assert!(is_contended, "{round_trip} ms, {left:?}: {error:?}");
+        }
+    }
+}
+
 /// Otherwise the seed of a failed test would not reproduce the failure.
 #[test]
 fn a_seed_repeats_the_pauses_of_clients_and_their_choice_of_a_permit() {
