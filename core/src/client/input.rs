@@ -44,6 +44,7 @@ impl CoreClient {
         };
         let mut reader = Reader {
             now,
+            silent_since: link.session.answered(),
             node,
             locks: &mut self.locks,
             endpoint: link.endpoint.as_ref(),
@@ -134,6 +135,8 @@ impl CoreClient {
 /// Handles what a session reads.
 struct Reader<'a> {
     now: Instant,
+    /// When the node last answered before this input.
+    silent_since: Instant,
     node: NodeId,
     locks: &'a mut Locks,
     /// The address of the node, in a cluster.
@@ -205,7 +208,7 @@ impl Reader<'_> {
             Received::Reply(NodeRequest::Coalesced(operation, count), value, sent) => {
                 self.read_coalesced(operation, count, value, sent);
             }
-            Received::Reply(NodeRequest::Replicas, value, _) => self.count_replicas(value),
+            Received::Reply(NodeRequest::Replicas, value, sent) => self.count_replicas(value, sent),
             Received::Reply(NodeRequest::Lock(command), value, sent) => {
                 match self.read(command, value, sent) {
                     // replica counts only matter for grants
@@ -368,7 +371,7 @@ impl Reader<'_> {
     }
 
     /// Completes the answers to all earlier grants with the number of replicas. Other answers were passed on before.
-    fn count_replicas(&mut self, value: Value<'_>) {
+    fn count_replicas(&mut self, value: Value<'_>, sent: Instant) {
         self.deferred.pending_waits = self.deferred.pending_waits.saturating_sub(1);
         let Some(replication) = self.locks.cx.config.replication else {
             return;
@@ -378,6 +381,10 @@ impl Reader<'_> {
             self.found.out_of_step = Some(Problem::Disconnected(reason.into()));
             return self.found.ignored.push(NodeRequest::Replicas);
         };
+        // Count only the silence before this answer. The time since `sent` also includes the commands before it.
+        let delay = self.now.duration_since(sent.max(self.silent_since));
+        let nodes = &mut self.locks.cx.nodes;
+        nodes.note_replica_delay(self.node, delay.min(replication.timeout));
         for (command, answer) in self.deferred.granted.drain(..) {
             self.found.may_have_moved |= got < u32::from(replication.replicas);
             let answer = replication.judge(answer, got);

@@ -74,8 +74,8 @@ const LOCKS_PER_RENEWAL: usize = 8;
 /// wait behind them. The wait does not shorten the new lease, which counts from the start of the renewal. But the present lease
 /// can expire during the wait.
 ///
-/// A node can answer only one batch of renewals in a round trip. If it is so distant that all batches together would take more than half
-/// of a lease, the client makes them larger.
+/// A node can answer only one batch of renewals in a round trip. If the node or its replicas are so distant that all batches together
+/// would take more than half of a lease, the client makes the batches larger.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Renewals {
     /// The number of renewals that each node has not answered yet.
@@ -125,7 +125,7 @@ impl Renewals {
     /// Takes the most urgent lock that waits for this node, if there is capacity for it in a client with this many locks.
     pub(crate) fn next(&mut self, nodes: &Nodes, node: NodeId, locks: usize) -> Option<usize> {
         let mut waiting = mem::take(&mut self.waiting);
-        let has_capacity = |group| self.have_capacity(group, locks, |it| nodes.round_trip(it));
+        let has_capacity = |group| self.have_capacity(group, locks, |it| nodes.renewal_time(it));
         let next = waiting.next(|it| it.voters.contains(node) && has_capacity(it));
         self.waiting = waiting;
         next
@@ -136,12 +136,12 @@ impl Renewals {
         &self,
         group: Group,
         locks: usize,
-        round_trip: impl Fn(NodeId) -> Duration,
+        renewal_time: impl Fn(NodeId) -> Duration,
     ) -> bool {
         let most = BASE_RENEWAL_LIMIT.max(locks / LOCKS_PER_RENEWAL);
         let is_full = |&node: &NodeId| {
             let pending = self.pending_on(node);
-            pending >= most && pending >= self.expected_in(round_trip(node), 2)
+            pending >= most && pending >= self.expected_in(renewal_time(node), 2)
         };
         group.suffices_without(group.voters.iter().filter(is_full).collect())
     }

@@ -237,7 +237,7 @@ impl Context {
             return pending;
         }
         // a lock is usually renewed three or four times in a lease
-        let in_transit = self.renewals.expected_in(self.nodes.round_trip(node), 4);
+        let in_transit = self.renewals.expected_in(self.nodes.renewal_time(node), 4);
         in_transit.clamp(self.max_unsent(), pending)
     }
 

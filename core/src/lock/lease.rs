@@ -510,8 +510,8 @@ impl Lease {
     pub(crate) fn renew_or_queue(&mut self, cx: &mut Context, locks: usize) {
         let group = cx.group(&self.keys, cx.nodes.connected);
         cx.renewals.note_lease(self.wanted, locks);
-        let round_trip = |node| cx.nodes.round_trip(node);
-        if cx.renewals.have_capacity(group, locks, round_trip) {
+        let renewal_time = |node| cx.nodes.renewal_time(node);
+        if cx.renewals.have_capacity(group, locks, renewal_time) {
             self.renew_or_retry(cx);
         } else {
             self.renew_at = Instant::NEVER;

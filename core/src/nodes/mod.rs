@@ -115,6 +115,8 @@ pub(crate) struct NodeEntry {
     ended: Option<Instant>,
     /// Earlier incarnations whose votes may still count, and when their last connections ended.
     former: Vec<(RunId, Instant)>,
+    /// A moving average of the time for which a `WAIT` blocks the connection.
+    replica_delay: Duration,
     /// The incarnation of the server, to which the next three fields belong.
     incarnation: Option<RunId>,
     clock: Option<ServerClock>,
@@ -551,6 +553,20 @@ impl Nodes {
     /// The shortest round trip to the server of a node; zero if the client can't read its clock.
     pub(crate) fn round_trip(&self, node: NodeId) -> Duration {
         self.clock(node).map_or(Duration::ZERO, |it| it.round_trip)
+    }
+
+    /// A node has needed this long for a `WAIT`.
+    pub(crate) fn note_replica_delay(&mut self, node: NodeId, delay: Duration) {
+        if let Some(entry) = self.entries.get_mut(node.index()) {
+            entry.replica_delay = (entry.replica_delay + delay) / 2;
+        }
+    }
+
+    /// How long a node takes to confirm a renewal, apart from the time in queues. With replicas, the renewal may wait for two earlier
+    /// `WAIT`s, and then for its own.
+    pub(crate) fn renewal_time(&self, node: NodeId) -> Duration {
+        let entry = self.entries.get(node.index());
+        self.round_trip(node) + entry.map_or(Duration::ZERO, |it| it.replica_delay * 3)
     }
 
     /// The clock of a node whose acquires have a deadline. They need one if the client can't end its old connections.

@@ -19,7 +19,7 @@ use fastrand::Rng;
 use quorlock_core::Endpoint;
 use quorlock_driver::{Builder, Runtime, Stream, Task, Timer};
 use quorlock_embedded::{
-    ClusterView, ConnectionId, Incarnation, Node, ServerConfig, ServerTime, StoredKeys,
+    ClusterView, ConnectionId, Incarnation, Node, Offset, ServerConfig, ServerTime, StoredKeys,
 };
 use smol::Executor;
 
@@ -28,6 +28,9 @@ const AGE: Duration = Duration::from_hours(24);
 
 /// A time in which some messages arrive.
 const SHORT: Duration = Duration::from_millis(10);
+
+/// The most bytes that arrive together over a [narrow](Hosts::narrow) connection.
+const PACKET: usize = 1_500;
 
 /// Programs that read the clock this often at one instant are in a busy loop.
 const BUSY: u32 = 100_000;
@@ -67,6 +70,10 @@ struct State {
     is_uneven: bool,
     /// See [`Hosts::slow_to_connect`].
     connect_time: Duration,
+    /// See [`Hosts::replicated`].
+    replica_lag: Option<Duration>,
+    /// See [`Hosts::narrow`].
+    time_per_byte: Duration,
     /// How often programs have read the clock at this instant.
     readings: u32,
 }
@@ -99,6 +106,8 @@ enum Event {
     ToClient(usize, BytesMut),
     /// The node learns that the client has closed a link.
     Hangup(usize),
+    /// A replica confirms the changes of its node up to this offset. The link may be waiting for that.
+    Replicated(usize, Offset),
     Wake(Waker),
 }
 
@@ -126,23 +135,27 @@ struct Link {
     writer: Option<(Duration, u64)>,
 }
 
+/// A node whose quarantine is over.
+fn old_node(index: usize, replicas: u8) -> Node {
+    let config = ServerConfig {
+        first_incarnation: false,
+        run_id: Incarnation::from_seed(index as u64),
+        replicas,
+        ..ServerConfig::default()
+    };
+    Node::new(config, BEGIN.before(AGE))
+}
+
 impl Hosts {
     /// Creates a world with this many nodes.
     #[must_use]
     pub fn new(nodes: usize, seed: u64) -> Self {
-        let node = |index: usize| {
-            let config = ServerConfig {
-                first_incarnation: false,
-                run_id: Incarnation::from_seed(index as u64),
-                ..ServerConfig::default()
-            };
-            SimulatedNode {
-                node: Node::new(config, BEGIN.before(AGE)),
-                frozen_until: Duration::ZERO,
-                refuses_until: Duration::ZERO,
-                round_trip: Duration::ZERO,
-                ahead: Duration::ZERO,
-            }
+        let node = |index| SimulatedNode {
+            node: old_node(index, 0),
+            frozen_until: Duration::ZERO,
+            refuses_until: Duration::ZERO,
+            round_trip: Duration::ZERO,
+            ahead: Duration::ZERO,
         };
         Self(Arc::new(Shared {
             executor: Executor::new(),
@@ -160,6 +173,8 @@ impl Hosts {
                 is_rough: false,
                 is_uneven: false,
                 connect_time: Duration::ZERO,
+                replica_lag: None,
+                time_per_byte: Duration::ZERO,
                 readings: 0,
             }),
             tasks: Mutex::default(),
@@ -196,6 +211,24 @@ impl Hosts {
     #[must_use]
     pub fn slow_to_connect(self, span: Duration) -> Self {
         self.state().connect_time = span;
+        self
+    }
+
+    /// Gives each node a replica, which confirms each change after `lag`. A `WAIT` ends only then, even if its timeout is shorter.
+    #[must_use]
+    pub fn replicated(self, lag: Duration) -> Self {
+        self.state().replica_lag = Some(lag);
+        for (index, it) in self.state().nodes.iter_mut().enumerate() {
+            it.node = old_node(index, 1);
+            it.node.let_replicas_lag();
+        }
+        self
+    }
+
+    /// Limits how many bytes each connection carries to its node in a second.
+    #[must_use]
+    pub fn narrow(self, bytes_per_second: u32) -> Self {
+        self.state().time_per_byte = Duration::from_secs(1) / bytes_per_second;
         self
     }
 
@@ -467,6 +500,11 @@ impl State {
                 link.received.extend_from_slice(&bytes);
                 link.reader.take().into_iter().for_each(Waker::wake);
             }
+            Event::Replicated(link, offset) => {
+                let node = &mut self.nodes[self.links[link].node].node;
+                node.handle_replica_ack(0, offset);
+                self.plan(at, Event::ToNode(link, BytesMut::new()));
+            }
             Event::Hangup(link) | Event::ToNode(link, _) => {
                 let until = self.nodes[self.links[link].node].frozen_until;
                 if self.now < until {
@@ -490,10 +528,15 @@ impl State {
         link.input.extend_from_slice(bytes);
         let mut output = BytesMut::new();
         let node = &mut self.nodes[index].node;
+        let before = node.written();
         node.handle_input(now, id, &mut link.input, &mut output);
+        let written = node.written();
         let mut sent = vec![(id, output)];
         sent.extend(core::iter::from_fn(|| node.poll_push()));
         let closed: Vec<_> = core::iter::from_fn(|| node.poll_closed()).collect();
+        if let Some(lag) = self.replica_lag.filter(|_| written > before) {
+            self.plan(self.now + lag, Event::Replicated(place, written));
+        }
         // an empty reply would wake the driver, and hide a wake-up that it has lost
         sent.retain(|(_, bytes)| !self.is_rough || !bytes.is_empty());
         for (id, bytes) in sent {
@@ -702,8 +745,14 @@ impl Stream for End {
         if state.stumbles(8) {
             state.links[self.1].full_until = state.now + state.delay();
         }
-        let bytes = &bytes[..state.piece(bytes.len())];
-        let at = state.arrival(self.1).max(state.links[self.1].to_node);
+        let mut length = state.piece(bytes.len());
+        if !state.time_per_byte.is_zero() {
+            // the node gets the first commands of a long write before the last ones
+            length = length.min(PACKET);
+        }
+        let bytes = &bytes[..length];
+        let sending = state.time_per_byte * u32::try_from(length).expect("a short write");
+        let at = state.arrival(self.1).max(state.links[self.1].to_node) + sending;
         state.links[self.1].to_node = at;
         state.plan(at, Event::ToNode(self.1, bytes.into()));
         state.links[self.1].show_flaw(bytes);

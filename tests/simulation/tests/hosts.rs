@@ -17,9 +17,9 @@ use std::env;
 use std::sync::{Arc, Mutex};
 
 use quorlock_driver::{
-    AcquireError, Client, Credentials, Drift, ExtendError, Fairness, Fencing, Guard, Holder, Job,
-    JobRun, JobTurn, Limits, Login, LostCause, Problem, Replication, Request, RequestError,
-    RestartCheck, RunError, Runtime, Ticket, TicketError, Timing, Ttl, Verdict,
+    AcquireError, Builder, Client, Credentials, Drift, ExtendError, Fairness, Fencing, Guard,
+    Holder, Job, JobRun, JobTurn, Limits, Login, LostCause, Problem, Replication, Request,
+    RequestError, RestartCheck, RunError, Runtime, Ticket, TicketError, Timing, Ttl, Verdict,
 };
 use quorlock_groups::{MultiRequest, Placement, Semaphore, Shards, ShardsError, permit_keys};
 use quorlock_simulation::hosts::Hosts;
@@ -3687,4 +3687,38 @@ fn a_client_keeps_thousands_of_locks_on_a_distant_node_and_gets_more() {
         let guard = world.run(ask(number)).unwrap();
         assert!(guard.grant().waited < SECOND / 3);
     }
+}
+
+/// Gets 4,000 locks with a lease of 1 s, evenly over that second.
+fn many_locks(world: &Hosts, builder: Builder) -> Vec<Guard> {
+    let client = builder.build().unwrap();
+    let ask = |number| {
+        if number % 100 == 0 {
+            pass(world, SECOND / 40);
+        }
+        let request = client.lock(format!("{number}")).ttl(SECOND);
+        world.spawn(request.acquire_within(SECOND * 10))
+    };
+    let tasks: Vec<_> = (0..4_000).map(ask).collect();
+    tasks.into_iter().map(|it| world.run(it).unwrap()).collect()
+}
+
+/// A renewal is pending for up to three `WAIT`s. With about 1,000 renewals at a time, all leases would end.
+#[test]
+fn a_client_keeps_thousands_of_locks_if_its_replica_is_slow() {
+    let world = Hosts::new(1, 0).replicated(SECOND / 10);
+    let guards = many_locks(&world, world.builder().replicas(Replication::new(1)));
+    pass(&world, SECOND * 3);
+    assert!(guards.iter().all(Guard::is_held));
+}
+
+/// The link is too narrow to renew each lock three times in a lease. If the client took the timeout or its own queue for the delay
+/// of the replica, it would send too many renewals, and they would arrive too late.
+#[test]
+fn a_quick_replica_does_not_make_a_client_flood_a_narrow_link() {
+    let world = Hosts::new(1, 0).replicated(SECOND / 1_000);
+    let world = world.narrow(1_100_000);
+    let guards = many_locks(&world, world.builder().replicas(Replication::new(1)));
+    pass(&world, SECOND * 3);
+    assert!(guards.iter().all(Guard::is_held));
 }
