@@ -68,6 +68,9 @@ const BASE_RENEWAL_LIMIT: usize = 1_024;
 /// With many locks, that limit rises to the number of locks divided by this.
 const LOCKS_PER_RENEWAL: usize = 8;
 
+/// A client counts as overloaded after it has lost this many leases. Before that, skipping leases costs more than it saves.
+const OVERLOAD: usize = BASE_RENEWAL_LIMIT * 2;
+
 /// Holds automatic renewals back until a quorum of the nodes has few unanswered ones. A slow minority may have one for each lock.
 ///
 /// A client with 10,000 locks must not send 10,000 renewals at once to a slow server: every acquisition and release would have to
@@ -82,8 +85,22 @@ pub(crate) struct Renewals {
     unanswered: BTreeMap<NodeId, usize>,
     /// The usual lease, divided by the number of locks. `None` until the client has had enough locks to reach a limit.
     lease_per_lock: Option<Duration>,
+    /// How many leases have expired since the last time that no lock waited.
+    expired: usize,
+    /// How long each busy node takes for a renewal.
+    stopwatches: BTreeMap<NodeId, Stopwatch>,
     /// The locks that wait, by the end of their validity.
     pub(crate) waiting: Backlog,
+}
+
+/// Times one renewal after the other on a node. It also times renewals whose leases end before the answer comes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Stopwatch {
+    started: Instant,
+    /// How many answers are still to come, including that of the timed renewal. A node answers in order.
+    answers_left: usize,
+    /// The last two times. A pause of the node makes only one of them longer.
+    times: [Duration; 2],
 }
 
 impl Renewals {
@@ -105,16 +122,47 @@ impl Renewals {
     }
 
     /// Counts a renewal to these nodes.
-    pub(crate) fn sent(&mut self, to: NodeSet) {
+    pub(crate) fn sent(&mut self, now: Instant, to: NodeSet) {
         for node in to {
-            *self.unanswered.entry(node).or_default() += 1;
+            let unanswered = self.unanswered.entry(node).or_default();
+            *unanswered += 1;
+            if *unanswered >= BASE_RENEWAL_LIMIT
+                && let watch = self.stopwatches.entry(node).or_default()
+                && watch.answers_left == 0
+            {
+                (watch.started, watch.answers_left) = (now, *unanswered);
+            }
         }
     }
 
     /// A node has answered a renewal, or its connection has ended.
-    pub(crate) fn answered(&mut self, node: NodeId) {
+    pub(crate) fn answered(&mut self, now: Instant, node: NodeId) {
         let unanswered = self.unanswered.entry(node).or_default();
         *unanswered = unanswered.saturating_sub(1);
+        if let Some(watch) = self.stopwatches.get_mut(&node) {
+            if watch.answers_left == 1 {
+                watch.times = [watch.times[1], now.duration_since(watch.started)];
+            }
+            watch.answers_left = watch.answers_left.saturating_sub(1);
+        }
+    }
+
+    /// A lease has expired.
+    pub(crate) const fn note_expiry(&mut self) {
+        if !self.waiting.is_empty() {
+            self.expired += 1;
+        }
+    }
+
+    /// Whether a lease should let others go first, because `node` would probably confirm it too late. The estimate may be wrong, so
+    /// only an overloaded client uses it, and never for a lease that has half of its time `left`.
+    pub(crate) fn is_too_late(&self, node: NodeId, left: Duration, ttl: Ttl) -> bool {
+        let needed = |it: &Stopwatch| it.times[0].min(it.times[1]) * 5 / 4;
+        let watch = self
+            .stopwatches
+            .get(&node)
+            .filter(|_| self.expired >= OVERLOAD);
+        watch.is_some_and(|it| left < needed(it).min(ttl.as_duration() / 2))
     }
 
     /// The number of renewals that a node has not answered yet.
@@ -127,6 +175,9 @@ impl Renewals {
         let mut waiting = mem::take(&mut self.waiting);
         let has_capacity = |group| self.have_capacity(group, locks, |it| nodes.renewal_time(it));
         let next = waiting.next(|it| it.voters.contains(node) && has_capacity(it));
+        if waiting.is_empty() {
+            self.expired = 0;
+        }
         self.waiting = waiting;
         next
     }
@@ -191,14 +242,14 @@ mod tests {
         let mut renewals = Renewals::default();
         for _ in 0..BASE_RENEWAL_LIMIT {
             assert!(renewals.have_capacity(group, 1, near));
-            renewals.sent(NodeSet::first(2));
+            renewals.sent(Instant::ORIGIN, NodeSet::first(2));
         }
         assert!(!renewals.have_capacity(group, BASE_RENEWAL_LIMIT * LOCKS_PER_RENEWAL, near));
         assert!(
             renewals.have_capacity(group, (BASE_RENEWAL_LIMIT + 1) * LOCKS_PER_RENEWAL, near),
             "more locks raise the limit"
         );
-        renewals.answered(node(1));
+        renewals.answered(Instant::ORIGIN, node(1));
         assert!(
             renewals.have_capacity(group, 1, near),
             "node 0 alone is full"
@@ -214,7 +265,7 @@ mod tests {
             renewals.note_lease(Ttl::from_millis(lease_ms), 8_000);
         }
         while renewals.have_capacity(group, 8_000, |_| Duration::from_millis(round_trip_ms)) {
-            renewals.sent(group.voters);
+            renewals.sent(Instant::ORIGIN, group.voters);
         }
         renewals.pending_on(node(0))
     }

@@ -520,6 +520,17 @@ impl Lease {
         }
     }
 
+    /// This lease has waited, and `node` has capacity for it now. If the answer would come too late, other leases go first.
+    /// Otherwise each useless renewal would make the next one too late as well, and the client would lose all its locks.
+    pub(crate) fn on_capacity(&mut self, cx: &mut Context, node: NodeId, locks: usize) {
+        let left = self.validity.lost_at.duration_since(cx.now);
+        if cx.renewals.is_too_late(node, left, self.wanted) {
+            self.renew_at = retry_at(cx, cx.config.timing.retry.pause(3), self.wanted);
+        } else {
+            self.renew_or_queue(cx, locks);
+        }
+    }
+
     /// Sends an automatic renewal, whatever the capacity of the nodes is.
     pub(crate) fn renew_or_retry(&mut self, cx: &mut Context) {
         let (ttl, connected, renewing) = (self.wanted, cx.nodes.connected, self.upkeep.renewing);
@@ -543,7 +554,7 @@ impl Lease {
     fn ask_to_renew(&mut self, cx: &mut Context, to: NodeSet, use_eval: bool) {
         self.upkeep.renewing = self.upkeep.renewing.union(to);
         self.note_keys_end(cx);
-        cx.renewals.sent(to);
+        cx.renewals.sent(cx.now, to);
         let (owner, ttl) = (cx.owner(self.owner), self.ttl);
         self.send(cx, Instruction::Extend { owner, ttl }, to, use_eval);
     }
@@ -927,6 +938,9 @@ impl Lease {
     pub(crate) fn lose(&mut self, cx: &mut Context, cause: LeaseLostCause) {
         self.is_held = false;
         cx.renewals.waiting.forget(self.id.index());
+        if cause == LeaseLostCause::Expired {
+            cx.renewals.note_expiry();
+        }
         // our place in a fair queue may outlast the key, and would then keep other waiters away
         if let Some(mut places) = self.upkeep.places {
             cx.give_up_places(&self.keys, &places);

@@ -733,11 +733,11 @@ impl Locks {
 
     /// A node has answered a renewal, or its connection has ended. Now other renewals can be sent.
     fn renew_waiting(&mut self, node: NodeId) {
-        self.cx.renewals.answered(node);
+        self.cx.renewals.answered(self.cx.now, node);
         let locks = self.table.entries.len();
         while let Some(index) = self.cx.renewals.next(&self.cx.nodes, node, locks) {
             if let Some(id) = self.table.entries.id_at(index) {
-                self.with_lease(id, |lease, cx| lease.renew_or_queue(cx, locks));
+                self.with_lease(id, |lease, cx| lease.on_capacity(cx, node, locks));
             }
         }
     }

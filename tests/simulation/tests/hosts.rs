@@ -3722,3 +3722,28 @@ fn a_quick_replica_does_not_make_a_client_flood_a_narrow_link() {
     pass(&world, SECOND * 3);
     assert!(guards.iter().all(Guard::is_held));
 }
+
+/// How many of 4,000 locks a client keeps on a narrow link, if its node pauses for this many milliseconds.
+fn kept_after_pause(bytes_per_second: u32, millis: u64) -> usize {
+    let world = Hosts::new(1, 0).narrow(bytes_per_second);
+    let guards = many_locks(&world, world.builder());
+    pass(&world, SECOND);
+    assert!(guards.iter().all(Guard::is_held));
+    world.freeze(0, Duration::from_millis(millis));
+    pass(&world, SECOND * 3);
+    guards.iter().filter(|it| it.is_held()).count()
+}
+
+/// If the most urgent lease always went first, each answer would come too late, and the client would keep no lock.
+#[test]
+fn a_client_that_can_not_renew_all_its_locks_in_time_keeps_some() {
+    let kept = kept_after_pause(1_200_000, 650);
+    assert!((500..4_000).contains(&kept), "{kept}");
+}
+
+/// If the client skipped leases from the first loss on, it would keep fewer than 2,000 locks.
+#[test]
+fn a_client_that_is_only_a_little_late_skips_no_lease() {
+    let kept = kept_after_pause(1_200_000, 500);
+    assert!((2_700..4_000).contains(&kept), "{kept}");
+}
