@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
-use futures_util::future::{TryFutureExt, try_join};
+use futures_util::future::TryFutureExt;
 use quorlock_groups::{MultiGuard, Part, Semaphore, permit_keys};
 use quorlock_tokio::{AcquireError, FencingToken, JobTurn, Keys, Problem, Refusal, Timing};
 
@@ -165,7 +165,7 @@ async fn session(
 ) -> Result<Exit, Failed> {
     let what = "the process that watches the command can't be started";
     let mut supervisor = Supervisor::start(signals).map_err(|error| Failed::system(what, error))?;
-    let checking = SeedCheck::before_request(args, secrets, groups.clone());
+    let checking = SeedCheck::before_request(args, secrets, &groups);
     let mut seeds = supervisor.unless_interrupted(keys, checking).await?;
     // the clients start only after that check has closed its connections, because a server may have room for only one more
     let clients = with_caught_signals_blocked(|| Clients::start(args, secrets, groups, report))?;
@@ -174,14 +174,11 @@ async fn session(
     // release, so wait for both.
     let replication = args.votes.replicas.replication();
     let patience = replication.map_or(CLOSE, |it| CLOSE.max(it.longest_delay()));
-    // if the check fails, `try_join` drops the request or the guard
-    let acquiring = try_join(
-        acquire(args, keys, &clients, job.as_ref(), report).map_ok(|it| (it, Instant::now())),
-        seeds.during_request(),
-    );
+    let request = acquire(args, keys, &clients, job.as_ref(), report);
+    let acquiring = seeds.during_request(request.map_ok(|it| (it, Instant::now())));
     let (guard, held_since) = match supervisor.unless_interrupted(keys, acquiring).await {
-        Ok(((AcquireOutcome::Lock(guard), granted), ())) => (guard, granted),
-        Ok(((AcquireOutcome::DoneElsewhere(again_in), _), ())) => {
+        Ok((AcquireOutcome::Lock(guard), granted)) => (guard, granted),
+        Ok((AcquireOutcome::DoneElsewhere(again_in), _)) => {
             let is_too_long = args.done_for().is_some_and(|span| again_in > 2 * span);
             report.say(&report::done_elsewhere(keys, again_in, is_too_long));
             clients.close(patience, KEY_STAYS).await;

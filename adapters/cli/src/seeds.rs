@@ -1,13 +1,12 @@
 //! Checks that the URLs of `--cluster` lead to one cluster. Otherwise each client would lock on the cluster that answers first.
 
 use core::future::{pending, poll_fn};
-use core::mem;
 use core::pin::pin;
 use core::time::Duration;
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 
-use futures_util::future::{FutureExt, TryFutureExt};
+use futures_util::future::{Either, FutureExt, TryFutureExt, select};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorlock_tokio::{NodeUrl, Ticket};
 use tokio::time::{Instant, sleep, timeout};
@@ -29,16 +28,16 @@ const FIRST_LIMIT: Duration = Duration::from_secs(1);
 /// The time that `run` gives the seeds in its later checks.
 const LATER_LIMIT: Duration = Duration::from_secs(10);
 
-/// About how long a silent seed delays `run` if another seed has answered.
+/// The `grace` of the first two checks of `run`; see [`check`].
 const SILENT_SEED: Duration = Duration::from_millis(100);
 
 /// The checks of `quorlock run`. A distant seed looks like a silent one at first, and a silent seed must not delay the command for
-/// long. So there are up to three checks, and each one waits longer.
+/// long. So there are up to three checks: before the request, during the request, and while the command runs.
 pub(crate) struct SeedCheck<'a> {
     args: &'a NodeArgs,
     secrets: &'a Secrets,
-    /// The groups in which a seed has not shown its map.
-    unchecked: Vec<NodeGroup>,
+    /// The seeds; none after all of them have shown their maps.
+    urls: Vec<NodeUrl>,
     /// Whether the first check has needed all of its time.
     has_timed_out: bool,
 }
@@ -49,11 +48,11 @@ impl<'a> SeedCheck<'a> {
     /// a job's mark lasts.
     ///
     /// # Errors
-    /// The seeds of a group belong to different clusters.
+    /// The seeds belong to different clusters.
     pub(crate) async fn before_request(
         args: &'a RunArgs,
         secrets: &'a Secrets,
-        mut groups: Vec<NodeGroup>,
+        groups: &[NodeGroup],
     ) -> Result<Self, Failed> {
         let limit = match args.wait() {
             Duration::ZERO => FIRST_LIMIT,
@@ -63,48 +62,67 @@ impl<'a> SeedCheck<'a> {
         let spans = [args.ticket.as_ref().map(Ticket::ttl), args.done_for()];
         let spans = spans.into_iter().flatten();
         let limit = spans.fold(limit, |limit, span| limit.min(span / 16));
-        groups.retain(|_| args.nodes.cluster);
+        let urls = match groups {
+            [cluster] if args.nodes.cluster => cluster.nodes()?,
+            _ => Vec::new(),
+        };
         let mut seeds = Self {
             args: &args.nodes,
             secrets,
-            unchecked: groups,
+            urls,
             has_timed_out: false,
         };
         let began = Instant::now();
-        seeds.check_groups(limit, SILENT_SEED).await?;
+        seeds.ask_seeds(limit, SILENT_SEED).await?;
         seeds.has_timed_out = began.elapsed() >= limit;
         Ok(seeds)
     }
 
-    /// The second check, if the first one has timed out. The command waits for it.
+    /// Runs `request`, and with it the second check if the first one has timed out. After the grant, the check gets about twice
+    /// as long as the request took, because the lock is idle meanwhile. That is enough if the seeds are as near as the primary.
     ///
     /// # Errors
-    /// The seeds of a group belong to different clusters.
-    pub(crate) async fn during_request(&mut self) -> Result<(), Failed> {
-        if self.has_timed_out {
-            self.check_groups(LATER_LIMIT, SILENT_SEED).await?;
+    /// `request` has failed. Or the seeds belong to different clusters, and then the request or its result is dropped.
+    pub(crate) async fn during_request<T>(
+        &mut self,
+        request: impl Future<Output = Result<T, Failed>>,
+    ) -> Result<T, Failed> {
+        if !self.has_timed_out {
+            return request.await;
         }
-        Ok(())
+        let began = Instant::now();
+        let check = pin!(self.ask_seeds(LATER_LIMIT, SILENT_SEED));
+        match select(pin!(request), check).await {
+            Either::Left((granted, check)) => {
+                let granted = granted?;
+                let rest = 2 * began.elapsed() + FAILOVER + SILENT_SEED;
+                timeout(rest, check).await.unwrap_or(Ok(()))?;
+                Ok(granted)
+            }
+            Either::Right((checked, request)) => {
+                checked?;
+                request.await
+            }
+        }
     }
 
     /// The last check, which also waits for a seed that is much slower than the others. The command is running, so this only warns.
     pub(crate) async fn during_command(&mut self, report: &Report) -> ! {
-        if let Err(failed) = self.check_groups(LATER_LIMIT, Duration::MAX).await {
+        if let Err(failed) = self.ask_seeds(LATER_LIMIT, Duration::MAX).await {
             report.say(&report::warning(&failed.error, true));
         }
         pending().await
     }
 
-    async fn check_groups(&mut self, limit: Duration, grace: Duration) -> Result<(), Failed> {
-        for group in mem::take(&mut self.unchecked) {
-            let urls = group.nodes()?;
+    async fn ask_seeds(&mut self, limit: Duration, grace: Duration) -> Result<(), Failed> {
+        let answers = {
+            let mut check = pin!(check(self.args, self.secrets, &self.urls, limit, grace));
             // each lookup of a host name starts a thread that may outlast the check, so each poll blocks the signals for new threads
-            let mut check = pin!(check(self.args, self.secrets, &urls, limit, grace));
-            let answers = poll_fn(|cx| with_caught_signals_blocked(|| check.as_mut().poll(cx)));
-            // drops the warnings, because the client reports the nodes that it needs and can't use
-            if answers.await?.maps.len() < urls.len() {
-                self.unchecked.push(group);
-            }
+            poll_fn(|cx| with_caught_signals_blocked(|| check.as_mut().poll(cx))).await?
+        };
+        // drops the warnings, because the client reports the nodes that it needs and can't use
+        if answers.maps.len() == self.urls.len() {
+            self.urls.clear();
         }
         Ok(())
     }

@@ -176,6 +176,31 @@ fn run_refuses_distant_urls_that_lead_to_different_clusters() {
     assert_eq!((ran.code(), &*ran.stdout), (0, "ran\n"), "{}", ran.stderr);
 }
 
+/// No seed answers the second check: one is frozen, and the other one refuses its connection.
+#[test]
+fn a_frozen_seed_does_not_keep_a_granted_lock_idle_for_long() {
+    let _turn = turn::take();
+    let [primary, frozen] = [(); 2].map(|()| whole_cluster(Options::new()));
+    frozen.pause();
+    let mut admin = Connection::to(&primary);
+    admin.order(&["CONFIG", "SET", "maxclients", "1"]);
+    let urls = [primary.url(), frozen.url()];
+    let arguments = ["--cluster", "--wait=4s", "job", "true"];
+    let run = Running::start(quorlock_on("run", &urls, &arguments));
+    // the two checks and the client
+    wait_until("three connections were refused", || {
+        let stats = admin.call(&["INFO", "stats"]);
+        let stats = String::from_utf8_lossy(stats.bytes()).into_owned();
+        let mut lines = stats.lines();
+        let refused = lines.find_map(|it| it.strip_prefix("rejected_connections:"))?;
+        (refused.parse::<u32>().ok()? >= 3).then_some(())
+    });
+    admin.order(&["CONFIG", "SET", "maxclients", "10"]);
+    let ran = run.finish();
+    assert_eq!(ran.code(), 0, "{}", ran.stderr);
+    assert!(ran.took < Duration::from_secs(6), "{:?}", ran.took);
+}
+
 /// Each region has a cluster, and each host would lock on the near one. The command does not wait for the distant seed.
 #[test]
 fn run_warns_of_a_distant_url_that_leads_to_another_cluster() {
