@@ -63,8 +63,7 @@ const READS: usize = 64;
 const CHANGE_URL: &str = "use redis:// or redis+sentinel://";
 
 /// What to do if the port of a cluster's node has no TLS. The address may come from a URL or from the cluster.
-const CHANGE_CLUSTER: &str =
-    "use redis://, or let the cluster announce its TLS ports (tls-cluster yes)";
+const CHANGE_CLUSTER: &str = "use redis://, or let the cluster announce its TLS ports (tls-cluster yes and tls-replication yes)";
 
 /// What to do if the port of a primary has no TLS. The sentinels have answered with TLS, so the URL is right.
 const CHANGE_SENTINELS: &str = "let the sentinels watch the TLS port, and set tls-replication yes";
