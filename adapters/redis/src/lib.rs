@@ -66,6 +66,9 @@
 //!   the time. Otherwise, the client assumes a restart, and begins with a new handshake.
 //! - If a failover leaves your connection open to the former primary, the node does not vote until you connect again.
 //! - Your connection determines the user, the database and the time limit for answers (500 ms by default).
+//! - **For distant servers, raise `set_response_timeout` and `set_connection_timeout`.** By default, redis-rs allows 1 s to
+//!   connect. It needs two round trips for that, and more with TLS. If each attempt times out, the retries above last over two
+//!   minutes. Meanwhile, the client reports only that it took too long to connect.
 //! - A `ConnectionManager` does not reconnect after a timeout, and quorlock can't make it. If a connection is half-open, for
 //!   example because a firewall has forgotten it, the node does not vote until the operating system ends the connection. On Linux,
 //!   that takes about 15 minutes; `TcpSettings::set_user_timeout` of redis-rs shortens it.
