@@ -381,12 +381,16 @@ impl Reader<'_> {
             self.found.out_of_step = Some(Problem::Disconnected(reason.into()));
             return self.found.ignored.push(NodeRequest::Replicas);
         };
-        // Count only the silence before this answer. The time since `sent` also includes the commands before it.
-        let delay = self.now.duration_since(sent.max(self.silent_since));
-        let nodes = &mut self.locks.cx.nodes;
-        nodes.note_replica_delay(self.node, delay.min(replication.timeout));
+        let has_timed_out = got < u32::from(replication.replicas);
+        // more renewals would not help a replica that is too slow, but they would add to its backlog
+        if !has_timed_out {
+            // Count only the silence before this answer. The time since `sent` also includes the commands before it.
+            let delay = self.now.duration_since(sent.max(self.silent_since));
+            let nodes = &mut self.locks.cx.nodes;
+            nodes.note_replica_delay(self.node, delay.min(replication.timeout));
+        }
         for (command, answer) in self.deferred.granted.drain(..) {
-            self.found.may_have_moved |= got < u32::from(replication.replicas);
+            self.found.may_have_moved |= has_timed_out;
             let answer = replication.judge(answer, got);
             self.locks
                 .handle_answer(self.now, self.node, command, answer);

@@ -214,15 +214,20 @@ impl Hosts {
         self
     }
 
-    /// Gives each node a replica, which confirms each change after `lag`. A `WAIT` ends only then, even if its timeout is shorter.
+    /// Gives each node a replica, which confirms each change after `lag`.
     #[must_use]
     pub fn replicated(self, lag: Duration) -> Self {
-        self.state().replica_lag = Some(lag);
+        self.set_replica_lag(lag);
         for (index, it) in self.state().nodes.iter_mut().enumerate() {
             it.node = old_node(index, 1);
             it.node.let_replicas_lag();
         }
         self
+    }
+
+    /// Sets the lag of the [replicas](Self::replicated) for all later changes.
+    pub fn set_replica_lag(&self, lag: Duration) {
+        self.state().replica_lag = Some(lag);
     }
 
     /// Limits how many bytes each connection carries to its node in a second.
@@ -528,14 +533,18 @@ impl State {
         link.input.extend_from_slice(bytes);
         let mut output = BytesMut::new();
         let node = &mut self.nodes[index].node;
-        let before = node.written();
+        let before = (node.written(), node.poll_timeout());
         node.handle_input(now, id, &mut link.input, &mut output);
-        let written = node.written();
+        let (written, wait_ends) = (node.written(), node.poll_timeout());
         let mut sent = vec![(id, output)];
         sent.extend(core::iter::from_fn(|| node.poll_push()));
         let closed: Vec<_> = core::iter::from_fn(|| node.poll_closed()).collect();
-        if let Some(lag) = self.replica_lag.filter(|_| written > before) {
+        if let Some(lag) = self.replica_lag.filter(|_| written > before.0) {
             self.plan(self.now + lag, Event::Replicated(place, written));
+        }
+        if let Some(end) = wait_ends.filter(|_| wait_ends != before.1) {
+            let left = Duration::from_micros(end.as_micros().abs_diff(now.as_micros()));
+            self.plan(self.now + left, Event::ToNode(place, BytesMut::new()));
         }
         // an empty reply would wake the driver, and hide a wake-up that it has lost
         sent.retain(|(_, bytes)| !self.is_rough || !bytes.is_empty());

@@ -17,9 +17,9 @@ use std::env;
 use std::sync::{Arc, Mutex};
 
 use quorlock_driver::{
-    AcquireError, Builder, Client, Credentials, Drift, ExtendError, Fairness, Fencing, Guard,
-    Holder, Job, JobRun, JobTurn, Limits, Login, LostCause, Problem, Replication, Request,
-    RequestError, RestartCheck, RunError, Runtime, Ticket, TicketError, Timing, Ttl, Verdict,
+    AcquireError, Client, Credentials, Drift, ExtendError, Fairness, Fencing, Guard, Holder, Job,
+    JobRun, JobTurn, Limits, Login, LostCause, Problem, Replication, Request, RequestError,
+    RestartCheck, RunError, Runtime, Ticket, TicketError, Timing, Ttl, Verdict,
 };
 use quorlock_groups::{MultiRequest, Placement, Semaphore, Shards, ShardsError, permit_keys};
 use quorlock_simulation::hosts::Hosts;
@@ -3690,8 +3690,7 @@ fn a_client_keeps_thousands_of_locks_on_a_distant_node_and_gets_more() {
 }
 
 /// Gets 4,000 locks with a lease of 1 s, evenly over that second.
-fn many_locks(world: &Hosts, builder: Builder) -> Vec<Guard> {
-    let client = builder.build().unwrap();
+fn many_locks(world: &Hosts, client: &Client) -> Vec<Guard> {
     let ask = |number| {
         if number % 100 == 0 {
             pass(world, SECOND / 40);
@@ -3707,9 +3706,26 @@ fn many_locks(world: &Hosts, builder: Builder) -> Vec<Guard> {
 #[test]
 fn a_client_keeps_thousands_of_locks_if_its_replica_is_slow() {
     let world = Hosts::new(1, 0).replicated(SECOND / 10);
-    let guards = many_locks(&world, world.builder().replicas(Replication::new(1)));
+    let builder = world.builder().replicas(Replication::new(1));
+    let guards = many_locks(&world, &builder.build().unwrap());
     pass(&world, SECOND * 3);
     assert!(guards.iter().all(Guard::is_held));
+}
+
+/// A real replica must work through all these renewals before it can confirm the next ones.
+#[test]
+fn a_frozen_replica_does_not_make_a_client_send_more_renewals() {
+    let world = Hosts::new(1, 0).replicated(SECOND / 1_000);
+    let replication = Replication {
+        timeout: SECOND / 10,
+        ..Replication::new(1)
+    };
+    let client = world.builder().replicas(replication).build().unwrap();
+    let _guards = many_locks(&world, &client);
+    world.set_replica_lag(INTERVAL);
+    pass(&world, SECOND * 2);
+    let failed = client.metrics().renewals_failed;
+    assert!((1..3_000).contains(&failed), "{failed}");
 }
 
 /// The link is too narrow to renew each lock three times in a lease. If the client took the timeout or its own queue for the delay
@@ -3718,7 +3734,8 @@ fn a_client_keeps_thousands_of_locks_if_its_replica_is_slow() {
 fn a_quick_replica_does_not_make_a_client_flood_a_narrow_link() {
     let world = Hosts::new(1, 0).replicated(SECOND / 1_000);
     let world = world.narrow(1_100_000);
-    let guards = many_locks(&world, world.builder().replicas(Replication::new(1)));
+    let builder = world.builder().replicas(Replication::new(1));
+    let guards = many_locks(&world, &builder.build().unwrap());
     pass(&world, SECOND * 3);
     assert!(guards.iter().all(Guard::is_held));
 }
@@ -3726,7 +3743,7 @@ fn a_quick_replica_does_not_make_a_client_flood_a_narrow_link() {
 /// How many of 4,000 locks a client keeps on a narrow link, if its node pauses for this many milliseconds.
 fn kept_after_pause(bytes_per_second: u32, millis: u64) -> usize {
     let world = Hosts::new(1, 0).narrow(bytes_per_second);
-    let guards = many_locks(&world, world.builder());
+    let guards = many_locks(&world, &world.builder().build().unwrap());
     pass(&world, SECOND);
     assert!(guards.iter().all(Guard::is_held));
     world.freeze(0, Duration::from_millis(millis));
