@@ -175,7 +175,7 @@ async fn session(
     let replication = args.votes.replicas.replication();
     let patience = replication.map_or(CLOSE, |it| CLOSE.max(it.longest_delay()));
     let request = acquire(args, keys, &clients, job.as_ref(), report);
-    let acquiring = seeds.during_request(request.map_ok(|it| (it, Instant::now())));
+    let acquiring = Box::pin(seeds.during_request(request.map_ok(|it| (it, Instant::now()))));
     let (guard, held_since) = match supervisor.unless_interrupted(keys, acquiring).await {
         Ok((AcquireOutcome::Lock(guard), granted)) => (guard, granted),
         Ok((AcquireOutcome::DoneElsewhere(again_in), _)) => {

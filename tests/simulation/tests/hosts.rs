@@ -1647,14 +1647,14 @@ fn refusal_of_distant_nodes(
         for (key, span) in held {
             guards.push((holder.lock(key).acquire().await.unwrap(), span));
         }
-        let hold = |(guard, span)| {
+        let release_later = |(guard, span)| {
             let clock = world.clone();
             world.spawn(async move {
                 clock.sleep(span).await;
                 drop(guard);
             })
         };
-        let _holding: Vec<_> = guards.into_iter().map(hold).collect();
+        let _holding: Vec<_> = guards.into_iter().map(release_later).collect();
         let both = MultiRequest::new([east.lock("a"), west.lock("b")]);
         both.acquire_within(patience).await.err()
     })
