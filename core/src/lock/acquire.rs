@@ -943,14 +943,15 @@ impl Acquisition {
         let answered = pending.voted().union(asked_twice);
         let awaits_script = !asked_twice.is_empty() && pending.group.suffices_with(answered);
         // `round_took` is zero until a round has ended, but the handshake has shown how far away each node is
-        let is_distant = |node: &NodeId| age < cx.nodes.round_trip(*node) * 2;
+        let silence = cx.now.duration_since(cx.asked_at(&pending));
+        let stall_after = cx.config.timing.stall_after;
+        let is_distant = |node: &NodeId| silence < stall_after.min(cx.nodes.round_trip(*node) * 2);
         let distant: NodeSet = pending.pending().iter().filter(is_distant).collect();
-        let awaits_distant = pending.group.suffices_with(pending.voted().union(distant));
-        let was_short = awaits_script
-            || (awaits_distant && !distant.is_empty())
-            || age < queued.max(cx.round_took * 2);
+        let awaits_distant =
+            !distant.is_empty() && pending.group.suffices_with(pending.voted().union(distant));
+        let was_short = awaits_script || awaits_distant || age < queued.max(cx.round_took * 2);
         let round_trips = if awaits_script { 2 } else { 1 };
-        let is_young = age / round_trips < cx.config.timing.stall_after;
+        let is_young = awaits_distant || age / round_trips < stall_after;
         let earlier = self.history().last_round.or(was_short.then_some(pending));
         // if this round has won, report this one: it has failed only because it waits for a holder whose key was deleted
         let judged = earlier

@@ -1673,6 +1673,23 @@ fn distant_nodes_are_not_unreachable_if_they_had_no_time_to_answer() {
     }
 }
 
+/// The time to connect is no silence of the nodes.
+#[test]
+fn distant_nodes_of_a_new_client_are_not_called_silent_too_early() {
+    for round_trip in [80, 300, 700] {
+        for tenths in 1..40 {
+            let span = Duration::from_millis(round_trip);
+            let world = Hosts::new(3, 0).distant(&[round_trip; 3]);
+            let client = world.clone().slow_to_connect(span).builder().build();
+            let request = client.unwrap().lock("key");
+            let result = world.run(request.acquire_within(span * tenths / 10));
+            if let Err(AcquireError::Unreachable { refusal }) = result {
+                assert!(refusal.has(|it| *it == Problem::Connecting), "{refusal}");
+            }
+        }
+    }
+}
+
 /// The caller gets `a` so late that it has no time to ask for `b`.
 #[test]
 fn a_lock_that_has_waited_for_a_rival_until_shortly_before_its_deadline_is_contended() {
