@@ -10,9 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::{Either, FutureExt, select, select_all};
 use quorlock_core::{Instant, Wait, server::HashSlot};
-use quorlock_driver::{
-    AcquireError, Client, Guard, KeysError, LostCause, Problem, Refusal, Request, Timer,
-};
+use quorlock_driver::{AcquireError, Client, Guard, KeysError, LostCause, Refusal, Request, Timer};
 
 use crate::all_or_nothing::{AllOrNothing, PartStep, Refused};
 use crate::guard::MultiGuard;
@@ -129,8 +127,8 @@ impl MultiRequest {
     /// Tries for up to `patience`; see [`Request::acquire_within`].
     ///
     /// # Errors
-    /// The error of the part that was refused last; see [`AcquireError`]. If the last wait was too short for an answer, this is
-    /// the error before it, or else [`Deadline`](AcquireError::Deadline).
+    /// The error of the part that was refused last; see [`AcquireError`]. If the last wait was too short for an answer, you get
+    /// [`Deadline`](AcquireError::Deadline). But if the previous error was [`Contended`](AcquireError::Contended), you get that.
     pub async fn acquire_within(self, patience: Duration) -> Result<MultiGuard, AcquireError> {
         self.wait(Some(patience)).await
     }
@@ -184,7 +182,7 @@ struct PendingParts {
     client: Client,
     requested: Instant,
     timer: Option<Pin<Box<dyn Timer>>>,
-    /// The error of the part that was refused last. A wait that was too short for an answer replaces no other error.
+    /// The error of the part that was refused last. A timeout without an answer does not replace a conflict.
     last_error: Option<AcquireError>,
 }
 
@@ -266,7 +264,9 @@ impl PendingParts {
                 Poll::Ready(Err(error)) => {
                     let refused = refused(&error);
                     part.state = PartState::Idle;
-                    if self.last_error.is_none() || !names_no_reason(&error) {
+                    let has_met_rival =
+                        matches!(self.last_error, Some(AcquireError::Contended { .. }));
+                    if !(has_met_rival && is_undecided(&error)) {
                         self.last_error = Some(error);
                     }
                     self.locks.handle_refused(now, index, refused);
@@ -352,9 +352,9 @@ fn rank(part: &Request) -> Option<(Option<Arc<str>>, HashSlot, Bytes)> {
     Some((shard, HashSlot::of(keys.first()), keys.first().clone()))
 }
 
-/// Whether the time was over before a node had refused or failed.
-fn names_no_reason(error: &AcquireError) -> bool {
-    matches!(error, AcquireError::Deadline { refusal } if !refusal.has(|it| *it != Problem::Silent))
+/// Whether the time was over before the nodes had granted or refused the part.
+fn is_undecided(error: &AcquireError) -> bool {
+    matches!(error, AcquireError::Deadline { .. }) && !error.was_granted_too_late()
 }
 
 const fn refused(error: &AcquireError) -> Refused {
