@@ -36,7 +36,7 @@ const SILENT_SEED: Duration = Duration::from_millis(100);
 pub(crate) struct SeedCheck<'a> {
     args: &'a NodeArgs,
     secrets: &'a Secrets,
-    /// The seeds; none after all of them have shown their maps.
+    /// The seeds. Empty once all have sent their maps.
     urls: Vec<NodeUrl>,
     /// Whether the first check has needed all of its time.
     has_timed_out: bool,
@@ -120,7 +120,7 @@ impl<'a> SeedCheck<'a> {
             // each lookup of a host name starts a thread that may outlast the check, so each poll blocks the signals for new threads
             poll_fn(|cx| with_caught_signals_blocked(|| check.as_mut().poll(cx))).await?
         };
-        // drops the warnings, because the client reports the nodes that it needs and can't use
+        // ignore the warnings, because the client reports the nodes that it needs and can't use
         if answers.maps.len() == self.urls.len() {
             self.urls.clear();
         }

@@ -461,7 +461,7 @@ fn explained(error: io::Error) -> io::Error {
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => {
             "its certificate is for another name: use that name in the URL, and let a cluster or the \
-             sentinels announce it. If all servers and sentinels share a name, you can set it as the server name instead. \
+             sentinels announce it. If all servers and sentinels share a name, you can set the shared name as the server name instead. \
              An IP address must be in an entry `IP:`, not `DNS:`"
         }
         Error::AlertReceived(AlertDescription::CertificateRequired) => {

@@ -155,7 +155,7 @@ impl Renewals {
     }
 
     /// Whether a lease should let others go first, because `node` would probably confirm it too late. The estimate may be wrong, so
-    /// only an overloaded client uses it, and never for a lease that has half of its time `left`.
+    /// only an overloaded client uses it, and never for a lease with at least half of its time `left`.
     pub(crate) fn is_too_late(&self, node: NodeId, left: Duration, ttl: Ttl) -> bool {
         let needed = |it: &Stopwatch| it.times[0].min(it.times[1]) * 5 / 4;
         let watch = self

@@ -115,7 +115,7 @@ pub(crate) struct NodeEntry {
     ended: Option<Instant>,
     /// Earlier incarnations whose votes may still count, and when their last connections ended.
     former: Vec<(RunId, Instant)>,
-    /// A moving average of the time for which a `WAIT` blocks the connection.
+    /// A moving average of the time for which a `WAIT` blocks the connection. On an idle one, it includes a round trip.
     replica_delay: Duration,
     /// The incarnation of the server, to which the next three fields belong.
     incarnation: Option<RunId>,

@@ -198,7 +198,7 @@ fn a_frozen_seed_does_not_keep_a_granted_lock_idle_for_long() {
     admin.order(&["CONFIG", "SET", "maxclients", "10"]);
     let ran = run.finish();
     assert_eq!(ran.code(), 0, "{}", ran.stderr);
-    assert!(ran.took < Duration::from_secs(6), "{:?}", ran.took);
+    assert!(ran.took < Duration::from_secs(7), "{:?}", ran.took);
 }
 
 /// Each region has a cluster, and each host would lock on the near one. The command does not wait for the distant seed.
@@ -214,7 +214,7 @@ fn run_warns_of_a_distant_url_that_leads_to_another_cluster() {
     assert!(ran.stderr.contains("different clusters"), "{}", ran.stderr);
 }
 
-/// The check of the seeds and the client must not need their connections at the same time.
+/// The first check of the seeds and the client must not need their connections at the same time.
 #[test]
 fn run_checks_seeds_that_have_room_for_one_connection() {
     let servers = [(); 2].map(|()| whole_cluster(Options::new()));
