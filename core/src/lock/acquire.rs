@@ -938,17 +938,17 @@ impl Acquisition {
         // previous round and this round was short, use this round, but do not count its silent nodes as failed.
         let age = cx.now.duration_since(round.started);
         let queued = round.started.duration_since(self.received);
+        // whether the votes of these pending nodes would complete a quorum
+        let awaits = |nodes: NodeSet| {
+            !nodes.is_empty() && pending.group.suffices_with(pending.voted().union(nodes))
+        };
         // Nodes that have refused `SET` have answered. They need a second round trip for the script, and get twice the time.
-        let asked_twice = pending.asked_twice.intersection(pending.pending());
-        let answered = pending.voted().union(asked_twice);
-        let awaits_script = !asked_twice.is_empty() && pending.group.suffices_with(answered);
+        let awaits_script = awaits(pending.asked_twice.intersection(pending.pending()));
         // `round_took` is zero until a round has ended, but the handshake has shown how far away each node is
         let silence = cx.now.duration_since(cx.asked_at(&pending));
         let stall_after = cx.config.timing.stall_after;
         let is_distant = |node: &NodeId| silence < stall_after.min(cx.nodes.round_trip(*node) * 2);
-        let distant: NodeSet = pending.pending().iter().filter(is_distant).collect();
-        let awaits_distant =
-            !distant.is_empty() && pending.group.suffices_with(pending.voted().union(distant));
+        let awaits_distant = awaits(pending.pending().iter().filter(is_distant).collect());
         let was_short = awaits_script || awaits_distant || age < queued.max(cx.round_took * 2);
         let round_trips = if awaits_script { 2 } else { 1 };
         let is_young = awaits_distant || age / round_trips < stall_after;
