@@ -533,16 +533,16 @@ impl State {
         link.input.extend_from_slice(bytes);
         let mut output = BytesMut::new();
         let node = &mut self.nodes[index].node;
-        let before = (node.written(), node.poll_timeout());
+        let (written_before, wait_ends_before) = (node.written(), node.poll_timeout());
         node.handle_input(now, id, &mut link.input, &mut output);
         let (written, wait_ends) = (node.written(), node.poll_timeout());
         let mut sent = vec![(id, output)];
         sent.extend(core::iter::from_fn(|| node.poll_push()));
         let closed: Vec<_> = core::iter::from_fn(|| node.poll_closed()).collect();
-        if let Some(lag) = self.replica_lag.filter(|_| written > before.0) {
+        if let Some(lag) = self.replica_lag.filter(|_| written > written_before) {
             self.plan(self.now + lag, Event::Replicated(place, written));
         }
-        if let Some(end) = wait_ends.filter(|_| wait_ends != before.1) {
+        if let Some(end) = wait_ends.filter(|_| wait_ends != wait_ends_before) {
             let left = Duration::from_micros(end.as_micros().abs_diff(now.as_micros()));
             self.plan(self.now + left, Event::ToNode(place, BytesMut::new()));
         }
