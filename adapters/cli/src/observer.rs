@@ -1,5 +1,6 @@
 //! The client that reads locks for `quorlock status`, `unlock`, `list` and `watch`.
 
+use core::future::pending;
 use core::time::Duration;
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -172,7 +173,14 @@ impl Observer {
     /// The URLs lead to different clusters.
     pub(crate) async fn connect_all(&self, args: &AskArgs) -> Result<(), Failed> {
         let (client, limit) = (&self.client, args.wait / 8 * 3);
-        let seeds = seeds::check(&args.nodes, &self.secrets, &self.urls, limit, Duration::MAX);
+        let seeds = seeds::check(
+            &args.nodes,
+            &self.secrets,
+            &self.urls,
+            limit,
+            Duration::MAX,
+            pending(),
+        );
         let connecting = async {
             self.wait_for_nodes(args.wait / 2).await;
             let mut slow = client.nodes();

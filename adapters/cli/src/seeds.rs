@@ -6,9 +6,10 @@ use core::time::Duration;
 use std::collections::{BTreeMap, HashSet};
 use std::io;
 
-use futures_util::future::{Either, FutureExt, TryFutureExt, select};
+use futures_util::future::{FutureExt, TryFutureExt, try_join};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorlock_tokio::{NodeUrl, Ticket};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::{NodeArgs, RunArgs};
@@ -73,13 +74,13 @@ impl<'a> SeedCheck<'a> {
             has_timed_out: false,
         };
         let began = Instant::now();
-        seeds.ask_seeds(limit, SILENT_SEED).await?;
+        seeds.ask_seeds(limit, SILENT_SEED, pending()).await?;
         seeds.has_timed_out = began.elapsed() >= limit;
         Ok(seeds)
     }
 
-    /// Runs `request`, and with it the second check if the first one has timed out. After the grant, the check gets about twice
-    /// as long as the request took, because the lock is idle meanwhile. That is enough if the seeds are as near as the primary.
+    /// Runs `request`, and with it the second check if the first one has timed out. After the grant, the seeds get about twice
+    /// as long as the request took, because the lock is idle meanwhile. That is enough if they are as near as the primary.
     ///
     /// # Errors
     /// `request` has failed. Or the seeds belong to different clusters, and then the request or its result is dropped.
@@ -90,33 +91,36 @@ impl<'a> SeedCheck<'a> {
         if !self.has_timed_out {
             return request.await;
         }
-        let began = Instant::now();
-        let check = pin!(self.ask_seeds(LATER_LIMIT, SILENT_SEED));
-        match select(pin!(request), check).await {
-            Either::Left((granted, check)) => {
-                let granted = granted?;
-                let rest = 2 * began.elapsed() + FAILOVER + SILENT_SEED;
-                timeout(rest, check).await.unwrap_or(Ok(()))?;
-                Ok(granted)
-            }
-            Either::Right((checked, request)) => {
-                checked?;
-                request.await
-            }
-        }
+        let (began, (granted, grant)) = (Instant::now(), oneshot::channel());
+        let request = request.inspect_ok(|_| _ = granted.send(()));
+        let give_up = grant.then(|_| sleep(2 * began.elapsed() + FAILOVER + SILENT_SEED));
+        let check = self.ask_seeds(LATER_LIMIT, SILENT_SEED, give_up);
+        Ok(try_join(request, check).await?.0)
     }
 
     /// The last check, which also waits for a seed that is much slower than the others. The command is running, so this only warns.
     pub(crate) async fn during_command(&mut self, report: &Report) -> ! {
-        if let Err(failed) = self.ask_seeds(LATER_LIMIT, Duration::MAX).await {
+        if let Err(failed) = self.ask_seeds(LATER_LIMIT, Duration::MAX, pending()).await {
             report.say(&report::warning(&failed.error, true));
         }
         pending().await
     }
 
-    async fn ask_seeds(&mut self, limit: Duration, grace: Duration) -> Result<(), Failed> {
+    async fn ask_seeds(
+        &mut self,
+        limit: Duration,
+        grace: Duration,
+        give_up: impl Future<Output = ()>,
+    ) -> Result<(), Failed> {
         let answers = {
-            let mut check = pin!(check(self.args, self.secrets, &self.urls, limit, grace));
+            let mut check = pin!(check(
+                self.args,
+                self.secrets,
+                &self.urls,
+                limit,
+                grace,
+                give_up
+            ));
             // each lookup of a host name starts a thread that may outlast the check, so each poll blocks the signals for new threads
             poll_fn(|cx| with_caught_signals_blocked(|| check.as_mut().poll(cx))).await?
         };
@@ -129,7 +133,7 @@ impl<'a> SeedCheck<'a> {
 }
 
 /// Asks all seeds for their maps of slots. Each seed has `limit` to answer. If the first answer arrives after a time T, the
-/// others must arrive within 2 T plus `grace`.
+/// others must arrive within 2 T plus `grace`. `give_up` ends the check early, unless two maps already differ.
 ///
 /// # Errors
 /// The maps of two seeds have no node in common, and a second attempt confirms that or gets no map from one of these seeds.
@@ -139,6 +143,7 @@ pub(crate) async fn check(
     urls: &[NodeUrl],
     limit: Duration,
     grace: Duration,
+    give_up: impl Future<Output = ()>,
 ) -> Result<SeedAnswers, Failed> {
     if !args.cluster || urls.len() < 2 {
         return Ok(SeedAnswers::default());
@@ -149,7 +154,11 @@ pub(crate) async fn check(
         // The client will refuse these URLs. One of them is mistyped, so do not send the password without TLS.
         return Ok(SeedAnswers::default());
     }
-    let first = SeedAnswers::ask(&seeds, limit, grace).await;
+    let first = tokio::select! {
+        biased;
+        first = SeedAnswers::ask(&seeds, limit, grace) => first,
+        () = give_up => SeedAnswers::default(),
+    };
     let Some(suspects) = first.disjoint_pair() else {
         return Ok(first);
     };

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::{slice, thread};
 
 use quorlock_tests::connection::{Connection, keys};
-use quorlock_tests::proxy::{Link, Proxy};
+use quorlock_tests::proxy::{Door, Link, Proxy};
 use quorlock_tests::servers::{Cluster, Options, PRIMARIES, Server, home_of, node_id, slot_of};
 use quorlock_tests::{ports, turn};
 
@@ -176,6 +176,34 @@ fn run_refuses_distant_urls_that_lead_to_different_clusters() {
     assert_eq!((ran.code(), &*ran.stdout), (0, "ran\n"), "{}", ran.stderr);
 }
 
+/// The lock is granted while the check asks for the second time, and that takes long.
+#[test]
+fn a_grant_does_not_end_a_check_that_has_found_different_clusters() {
+    let servers = [(); 2].map(|()| whole_cluster(Options::new()));
+    let seeds = servers.each_ref().map(|it| Proxy::start(it.address()));
+    for seed in &seeds {
+        seed.switch_both(Link::Delay(Duration::from_millis(150)));
+    }
+    let mut other = Connection::to(&servers[1]);
+    other.order(&["CONFIG", "RESETSTAT"]);
+    let arguments = ["--cluster", "--wait=4s", "job", "echo", "ran"];
+    let urls = seeds.each_ref().map(Proxy::url);
+    let run = Running::start(quorlock_on("run", &urls, &arguments));
+    wait_for_request_for_slots(&mut other);
+    seeds[1].switch_door(Door::Hold);
+    let ran = run.finish();
+    assert_eq!((ran.code(), &*ran.stdout), (64, ""), "{}", ran.stderr);
+    assert!(ran.stderr.contains("different clusters"), "{}", ran.stderr);
+}
+
+fn wait_for_request_for_slots(server: &mut Connection) {
+    wait_until("the slots were read", || {
+        let stats = server.call(&["INFO", "commandstats"]);
+        let stats = String::from_utf8_lossy(stats.bytes());
+        stats.contains("cluster|slots").then_some(())
+    });
+}
+
 /// No seed answers the second check: one is frozen, and the other one refuses its connection.
 #[test]
 fn a_frozen_seed_does_not_keep_a_granted_lock_idle_for_long() {
@@ -242,11 +270,7 @@ fn run_refuses_different_clusters_even_if_one_goes_silent() {
     let ran = thread::scope(|scope| {
         let arguments = ["--cluster", "-n", "job", "echo", "ran"];
         let run = scope.spawn(move || outcome(quorlock_on("run", &urls, &arguments)));
-        wait_until("the slots were read", || {
-            let stats = other.call(&["INFO", "commandstats"]);
-            let stats = String::from_utf8_lossy(stats.bytes());
-            stats.contains("cluster|slots").then_some(())
-        });
+        wait_for_request_for_slots(&mut other);
         thread::sleep(Duration::from_millis(50));
         servers[1].pause();
         run.join().unwrap()
