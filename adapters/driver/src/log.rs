@@ -1,11 +1,12 @@
 //! Log lines and spans about locks and nodes. They never contain passwords.
 
 use core::panic::AssertUnwindSafe;
+use core::time::Duration;
 use std::io;
 use std::panic::catch_unwind;
 
 use quorlock_core::event::{Verdict, Warning};
-use quorlock_core::{Event, Keys, NodeSet, Problem};
+use quorlock_core::{Event, Instant, Keys, NodeSet, Problem};
 use tracing::field::{Empty, display};
 use tracing::{Span, debug, debug_span, info, warn};
 
@@ -20,6 +21,52 @@ const NODES: &str = "quorlock_driver::nodes";
 /// The target for the spans of calls. Callers create and close them, so they are part of the caller's trace. No span covers the whole
 /// lease, because it would keep the caller's span open.
 const CALLS: &str = "quorlock_driver::calls";
+
+/// The most lines of one kind about single locks in a [`PERIOD`]. An outage hits all locks at once, and the client renews none while it
+/// waits for the log.
+const MOST_LINES: usize = 100;
+
+const PERIOD: Duration = Duration::from_secs(10);
+
+/// The note on the line that reaches the limit.
+const LAST_LINE: &str = "for up to 10 s, further lines like this one have the level debug";
+
+/// Counts the lines about single locks, for each kind of trouble.
+#[derive(Debug, Default)]
+pub(crate) struct LineCounts {
+    failed_renewals: LineCount,
+    losses: LineCount,
+    late_releases: LineCount,
+    unconfirmed_releases: LineCount,
+}
+
+#[derive(Debug, Default)]
+struct LineCount {
+    period_ends: Instant,
+    lines: usize,
+}
+
+impl LineCount {
+    /// Counts a line, and returns its number in the period.
+    fn add(&mut self, now: Instant) -> usize {
+        if self.period_ends <= now {
+            (self.period_ends, self.lines) = (now + PERIOD, 0);
+        }
+        self.lines += 1;
+        self.lines
+    }
+}
+
+/// Logs a line at its level, or at `debug` if its number is above [`MOST_LINES`]. In `tracing`, a level must be a constant.
+macro_rules! limited {
+    ($number:expr, $level:ident!($($line:tt)*)) => {
+        match $number {
+            ..MOST_LINES => $level!($($line)*),
+            MOST_LINES => $level!(note = LAST_LINE, $($line)*),
+            _ => debug!($($line)*),
+        }
+    };
+}
 
 pub(crate) fn acquire_span(keys: &Keys) -> CallSpan {
     span(
@@ -69,9 +116,14 @@ pub(crate) fn guarded(log: impl FnOnce()) {
     let _panic = catch_unwind(AssertUnwindSafe(log));
 }
 
-pub(crate) fn losses(all: impl IntoIterator<Item = (Keys, LostCause)>) {
+pub(crate) fn losses(
+    all: impl IntoIterator<Item = (Keys, LostCause)>,
+    counts: &mut LineCounts,
+    now: Instant,
+) {
     for (keys, cause) in all {
-        guarded(|| warn!(key = %keys, ?cause, "lock lost"));
+        let number = counts.losses.add(now);
+        guarded(|| limited!(number, warn!(key = %keys, ?cause, "lock lost")));
     }
 }
 
@@ -97,7 +149,13 @@ pub(crate) fn sentinel_failed(error: &io::Error, was_last: bool) {
     });
 }
 
-pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) {
+pub(crate) fn event(
+    event: &Event,
+    state: Option<&LockState>,
+    names: &AllNames,
+    counts: &mut LineCounts,
+    now: Instant,
+) {
     let key = || {
         state.map_or_else(
             || "(its guard was dropped)".to_owned(),
@@ -135,9 +193,12 @@ pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) 
             } else {
                 ""
             };
-            warn!(
-                key = %key(), missing = list(it.missing), held_by_other = list(it.held_by_other),
-                failed = list(it.failed), errors = errors(), "lease not renewed{rest}"
+            limited!(
+                counts.failed_renewals.add(now),
+                warn!(
+                    key = %key(), missing = list(it.missing), held_by_other = list(it.held_by_other),
+                    failed = list(it.failed), errors = errors(), "lease not renewed{rest}"
+                )
             );
         }
         Event::Inspected(it) => debug!(holder = ?it.holder(), "lock inspected"),
@@ -146,13 +207,19 @@ pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) 
         Event::Released(it) => match it.verdict {
             Verdict::Verified => debug!(key = %key(), "lock released"),
             Verdict::Unverified { .. } => {
-                info!(
-                    key = %key(), unknown = list(it.report.unknown), errors = errors(),
-                    "release not confirmed by a quorum yet"
+                limited!(
+                    counts.unconfirmed_releases.add(now),
+                    info!(
+                        key = %key(), unknown = list(it.report.unknown), errors = errors(),
+                        "release not confirmed by a quorum yet"
+                    )
                 );
             }
             Verdict::ExpiredEarlier => {
-                warn!(key = %key(), "lock had ended before the nodes executed its release");
+                limited!(
+                    counts.late_releases.add(now),
+                    warn!(key = %key(), "lock had ended before the nodes executed its release")
+                );
             }
         },
         Event::Node(it) => {
@@ -173,5 +240,18 @@ pub(crate) fn event(event: &Event, state: Option<&LockState>, names: &AllNames) 
         Event::Closed(it) => {
             debug!(unconfirmed = list(it.unconfirmed), "client closed");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_count_of_lines_starts_again_after_each_period() {
+        let mut count = LineCount::default();
+        let at = |seconds| Instant::since_origin(Duration::from_secs(seconds));
+        let numbers = [3, 3, 12, 13, 22, 60].map(|it| count.add(at(it)));
+        assert_eq!(numbers, [1, 2, 3, 1, 2, 1]);
     }
 }

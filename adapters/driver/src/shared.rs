@@ -361,7 +361,7 @@ impl ClientState {
         self.connections().clear();
         self.relay.wake_all();
         wake(&mut wakers);
-        log::losses(losses);
+        log::losses(losses, &mut log::LineCounts::default(), now);
         self.changes
             .change(|it| it.closed = it.closed.or(Some(report)));
     }

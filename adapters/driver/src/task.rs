@@ -90,6 +90,7 @@ pub(crate) struct Driver {
     behind_since: Option<Instant>,
     /// The report of the core, once it is closed.
     closed: Option<Closed>,
+    lines: log::LineCounts,
     /// Empty between two passes; kept to reuse its memory.
     effects: Effects,
     /// The task has yielded to other tasks, or is about to because it has woken callers. So the next poll need not yield again to
@@ -147,6 +148,7 @@ impl Driver {
             last_pass_at: Instant::ORIGIN,
             behind_since: None,
             closed: None,
+            lines: log::LineCounts::default(),
             effects: Effects::default(),
             gathered: false,
             is_quiet: true,
@@ -320,7 +322,7 @@ impl Driver {
         }
         let names = self.client.names();
         for (event, state) in effects.events.drain(..) {
-            log::guarded(|| log::event(&event, state.as_deref(), &names));
+            log::guarded(|| log::event(&event, state.as_deref(), &names, &mut self.lines, now));
             if let Event::Closed(closed) = event {
                 self.closed = Some(closed);
             } else if let Event::Node(_) = event {
@@ -328,7 +330,7 @@ impl Driver {
             }
         }
         // these come last, because a failed renewal may have caused them
-        log::losses(effects.losses.drain(..));
+        log::losses(effects.losses.drain(..), &mut self.lines, now);
         effects.events.shrink_to(EVENTS);
     }
 

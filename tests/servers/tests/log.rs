@@ -127,6 +127,31 @@ fn the_loss_of_a_lock_comes_after_its_failed_renewal() {
     assert!(lines()[0].contains(words), "{:?}", lines());
 }
 
+/// The client renews no lock while it writes a line. So with a slow log, a line for each lock would turn a short outage into a loss.
+#[test]
+fn trouble_that_hits_many_locks_causes_a_limited_number_of_lines() {
+    let fleet = Fleet::start(1);
+    let client = logging_client(fleet.urls());
+    let acquire = |number| block_on(client.lock(format!("crowd {number}")).acquire()).unwrap();
+    let mut guards: Vec<_> = (0..600).map(acquire).collect();
+    let unconfirmed = guards.split_off(300);
+    Connection::to(&fleet[0]).order(&["FLUSHALL"]);
+    for guard in guards {
+        block_on(guard.extend(Duration::from_secs(10))).unwrap_err();
+        block_on(guard.release());
+    }
+    Connection::to(&fleet[0]).order(&["ACL", "SETUSER", "default", "resetkeys"]);
+    for guard in unconfirmed {
+        block_on(guard.release());
+    }
+    block_on(client.close(Duration::ZERO));
+    for kind in ["not renewed", "lock lost", "had ended", "not confirmed"] {
+        let lines = lines_with(&["`crowd ", kind]);
+        assert_eq!(lines.len(), 100, "{kind}");
+        assert!(lines[99].contains("the level debug"), "{}", lines[99]);
+    }
+}
+
 /// The old credentials still work, so nothing else would warn the operator before they expire.
 #[test]
 fn a_renewal_of_credentials_that_fails_is_reported_once_and_tried_less_often() {
