@@ -55,7 +55,9 @@
 //!   [`Client::close`] before your program ends: otherwise any node may miss a release, and keep the key until it expires.
 //!   That includes the release of a guard that was just dropped.
 //! - A pipeline has up to 256 KiB, which is about 2,000 renewals for each round trip. The server must answer it within the time
-//!   limit of your connection. The node looks silent until the whole answer has come. So if you raise that limit above a second, raise
+//!   limit of your connection. If it does not, the client halves its pipelines, down to 16 KiB. They grow again while they take less
+//!   than three quarters of the limit.
+//! - The node looks silent until the whole answer to a pipeline has come. So if you raise the time limit above a second, raise
 //!   [`Timing::stall_after`] and [`Timing::stall_limit`] too. After `stall_after`, a silent node gets no requests for new locks.
 //!   After `stall_limit`, the client gives up the pending commands, and a renewal may fail.
 //! - Each client has its own thread. One more thread runs until the program ends, for the reconnects of redis-rs. `fork`
@@ -73,6 +75,8 @@
 //!   example because a firewall has forgotten it, the node does not vote until the operating system ends the connection. On Linux,
 //!   that takes about 15 minutes; `TcpSettings::set_user_timeout` of redis-rs shortens it.
 
+mod pipeline_limit;
+
 use core::fmt;
 use core::future::poll_fn;
 use core::net::SocketAddr;
@@ -82,7 +86,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
 use std::time::Instant;
 
 use bytes::{Buf, BytesMut};
@@ -95,10 +99,7 @@ use redis::{Cmd, InfoDict, RedisError, RedisResult, from_redis_value};
 use tokio::runtime::Handle;
 use tokio::task;
 
-/// The most bytes of commands in one pipeline: about 2,000 renewals. The time limit of redis-rs is for the whole pipeline. After a
-/// timeout, the client sends all pending releases again. Without this limit, they would time out again and again, and so would
-/// renewals.
-const PIPELINE: usize = 256 * 1024;
+use crate::pipeline_limit::PipelineLimit;
 
 /// The most bytes of commands before a `WAIT` with its `WAITAOF`. A server reads at least 16 KB at a time, so it gets both at once.
 const BEFORE_WAITS: usize = 8 * 1024;
@@ -124,7 +125,7 @@ pub fn builder<C: Connection>(
         let node: NodeUrl = plain_url(name.as_ref()).parse()?;
         let name = PathBuf::from(node.name());
         names.push(plain.at(Target::Fixed(Address::Unix(name.clone()))));
-        connections.insert(name, connection);
+        connections.insert(name, (connection, Arc::default()));
     }
     let builder = Builder::new(move || {
         Ok(Arc::new(SharedConnections {
@@ -184,7 +185,8 @@ fn plain_url(text: &str) -> String {
 struct SharedConnections<C> {
     own: TokioRuntime,
     for_redis_rs: Handle,
-    connections: BTreeMap<PathBuf, C>,
+    /// The limit belongs to the connection, because each timeout ends a stream.
+    connections: BTreeMap<PathBuf, (C, Arc<Mutex<PipelineLimit>>)>,
 }
 
 impl<C> fmt::Debug for SharedConnections<C> {
@@ -204,7 +206,7 @@ impl<C: Connection> Runtime for SharedConnections<C> {
     }
 
     async fn connect_unix(&self, name: &Path) -> io::Result<Box<dyn Stream>> {
-        let mut connection = self
+        let (mut connection, limit) = self
             .connections
             .get(name)
             .ok_or(io::ErrorKind::NotFound)?
@@ -223,7 +225,7 @@ impl<C: Connection> Runtime for SharedConnections<C> {
             return Err(explained(error));
         }
         let _context = self.for_redis_rs.enter();
-        Ok(stream(connection))
+        Ok(stream_with_limit(connection, limit))
     }
 
     fn spawn(&self, task: Task) {
@@ -243,11 +245,22 @@ impl<C: Connection> Runtime for SharedConnections<C> {
 ///
 /// redis-rs may connect again in the tokio runtime of the caller. So that runtime must run as long as the connection is used.
 ///
+/// Unlike with [`builder`], the pipelines do not become smaller after a timeout. So the time limit of the connection must be long
+/// enough for 256 KiB of commands. Otherwise, the client may not recover from a burst of requests.
+///
 /// # Panics
 /// The caller is not in a tokio runtime.
 pub fn stream<C: Connection>(connection: C) -> Box<dyn Stream> {
+    stream_with_limit(connection, Arc::default())
+}
+
+fn stream_with_limit<C: Connection>(
+    connection: C,
+    limit: Arc<Mutex<PipelineLimit>>,
+) -> Box<dyn Stream> {
     Box::new(Commands {
         connection,
+        limit,
         decoder: Decoder::new(DecodeLimits::DEFAULT),
         written: BytesMut::new(),
         asked: None,
@@ -263,6 +276,7 @@ pub fn stream<C: Connection>(connection: C) -> Box<dyn Stream> {
 /// Parses the commands that the client writes, sends them over the connection, and lets the client read the answers.
 struct Commands<C> {
     connection: C,
+    limit: Arc<Mutex<PipelineLimit>>,
     decoder: Decoder,
     /// The beginning of the next command.
     written: BytesMut,
@@ -282,14 +296,14 @@ struct Commands<C> {
 }
 
 impl<C: Connection> Commands<C> {
-    /// Sends commands as one pipeline. Refuses those that would change the connection, because the program uses it too.
+    /// Sends commands, `bytes` in all, as one pipeline. Refuses those that would change the connection, because the program uses it too.
     ///
     /// redis-rs does not say when it has connected again, perhaps to a server that has restarted and lost its locks. So the answers
     /// only count if the server still has the same run id afterwards. If not, the stream fails, and the
     /// client connects again.
     ///
     /// The `waits` go last. If Valkey 9.1 reads one together with half of a later command, it stops answering (valkey #4531).
-    fn send(&mut self, commands: &[Frame], waits: &[Frame]) {
+    fn send(&mut self, commands: &[Frame], waits: &[Frame], bytes: usize) {
         let (mut pipeline, mut are_sent) = (redis::pipe(), Vec::new());
         let mut is_hello = commands.len() == 1;
         for command in commands {
@@ -320,17 +334,21 @@ impl<C: Connection> Commands<C> {
         }
         let (mut connection, run_id) = (self.connection.clone(), Arc::clone(&self.run_id));
         let (uptime, asked) = (Arc::clone(&self.uptime), Instant::now());
-        let waits = waits.len();
+        let (waits, limit) = (waits.len(), Arc::clone(&self.limit));
         let answers = async move {
             // unlike `query_async`, this keeps the error of each command as a value
             let values = connection.req_packed_commands(&pipeline, 0, pipeline.len());
             let mut values = match values.await {
                 Ok(values) => values,
                 Err(error) => {
+                    if error.is_timeout() {
+                        locked(&limit).timed_out(bytes, asked.elapsed());
+                    }
                     let answer = refusal(&error).filter(|_| is_hello);
                     return answer.ok_or_else(|| explained(error));
                 }
             };
+            locked(&limit).answered(bytes, asked.elapsed());
             let counts = values.split_off(values.len().saturating_sub(waits));
             let mut values = values.into_iter();
             if let Some(first) = client_id {
@@ -339,8 +357,7 @@ impl<C: Connection> Commands<C> {
             let info = read_info(values.next_back().unwrap_or(redis::Value::Nil));
             check_run_id(&run_id, &info)?;
             if run_id.get().is_none() {
-                let mut last = uptime.lock().unwrap_or_else(PoisonError::into_inner);
-                check_uptime(&mut last, &info, asked)?;
+                check_uptime(&mut locked(&uptime), &info, asked)?;
             }
             let mut answers = BytesMut::new();
             for is_sent in are_sent {
@@ -403,7 +420,7 @@ impl<C: Connection> Stream for Commands<C> {
         if self.asked.is_some() {
             return Poll::Pending;
         }
-        let (bytes, later) = bytes.split_at(PIPELINE.min(bytes.len()));
+        let (bytes, later) = bytes.split_at(locked(&self.limit).bytes.min(bytes.len()));
         self.written.extend_from_slice(bytes);
         let (mut commands, mut waits, mut taken) = (Vec::new(), Vec::new(), bytes.len());
         while let start = bytes.len().saturating_sub(self.written.len())
@@ -429,7 +446,7 @@ impl<C: Connection> Stream for Commands<C> {
                 break;
             }
         }
-        self.send(&commands, &waits);
+        self.send(&commands, &waits, taken);
         // polls the new commands once, so that they are sent and can wake the task
         if self.receive(cx)? {
             cx.waker().wake_by_ref();
@@ -441,6 +458,10 @@ impl<C: Connection> Stream for Commands<C> {
     fn allows_probes(&self) -> bool {
         false
     }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The answer to `HELLO`, if the server has refused the login or the database in the last attempt of redis-rs to connect.

@@ -602,6 +602,61 @@ fn a_slow_connection_is_not_replaced() {
     });
 }
 
+/// A connection that carries 200 KB a second, with the default time limit of redis-rs. A pipeline that has timed out still goes out.
+#[derive(Clone)]
+struct Narrow(Arc<tokio::sync::Mutex<ConnectionManager>>);
+
+impl ConnectionLike for Narrow {
+    fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
+        Box::pin(async move { self.0.lock().await.req_packed_command(command).await })
+    }
+
+    fn req_packed_commands<'a>(
+        &'a mut self,
+        commands: &'a Pipeline,
+        offset: usize,
+        count: usize,
+    ) -> RedisFuture<'a, Vec<Value>> {
+        let (link, commands) = (Arc::clone(&self.0), commands.clone());
+        let answers = tokio::spawn(async move {
+            let mut inner = link.lock().await;
+            let bytes = u32::try_from(commands.get_packed_pipeline().len()).unwrap();
+            tokio::time::sleep(Duration::from_micros(5) * bytes).await;
+            inner.req_packed_commands(&commands, offset, count).await
+        });
+        Box::pin(async {
+            let answers = tokio::time::timeout(Duration::from_millis(500), answers).await;
+            answers.map_err(io::Error::from)?.unwrap()
+        })
+    }
+
+    fn get_db(&self) -> i64 {
+        0
+    }
+}
+
+/// A full pipeline needs 1.3 s. After its timeout, the client releases all its keys, and these releases fill the next pipeline.
+#[test]
+fn a_client_recovers_from_a_burst_that_is_too_large_for_its_link() {
+    let _turn = quorlock_tests::turn::take();
+    let server = Server::start_aged(&Options::new(), Duration::from_hours(1));
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = redis::Client::open(server.url()).unwrap();
+        let connection = client.get_connection_manager().await.unwrap();
+        let connection = Narrow(Arc::new(connection.into()));
+        let builder = quorlock_redis::builder([("node", connection)]).unwrap();
+        let client = builder.build().unwrap();
+        let ask = |number| {
+            let request = client.lock(format!("{number}"));
+            tokio::spawn(request.acquire_within(Duration::from_secs(40)))
+        };
+        let mut held = Vec::new();
+        for task in (0..3_000).map(ask).collect::<Vec<_>>() {
+            held.push(task.await.unwrap().unwrap());
+        }
+    });
+}
+
 quorlock_tests::on_each_make!(
     newer than Redis 7:
     bursts_of_grants_wait_for_a_replica,
