@@ -55,8 +55,8 @@
 //!   [`Client::close`] before your program ends: otherwise any node may miss a release, and keep the key until it expires.
 //!   That includes the release of a guard that was just dropped.
 //! - A pipeline has up to 256 KiB, which is about 2,000 renewals for each round trip. The server must answer it within the time
-//!   limit of your connection. If it does not, the client halves its pipelines, down to 16 KiB. They grow again while they take less
-//!   than three quarters of the limit.
+//!   limit of your connection. If it does not, the client halves its pipelines, down to 16 KiB. They grow again if the answers
+//!   come early enough.
 //! - The node looks silent until the whole answer to a pipeline has come. So if you raise the time limit above a second, raise
 //!   [`Timing::stall_after`] and [`Timing::stall_limit`] too. After `stall_after`, a silent node gets no requests for new locks.
 //!   After `stall_limit`, the client gives up the pending commands, and a renewal may fail.

@@ -14,15 +14,22 @@ const SMALLEST: usize = 16 * 1024;
 /// pipeline were as large, it would time out too, and the client would never recover.
 pub(crate) struct PipelineLimit {
     pub(crate) bytes: usize,
-    /// How long a pipeline should take at most: three quarters of the last timeout.
-    target: Duration,
+    /// The time limit of the connection, as the last timeout has shown it.
+    timeout: Duration,
+    /// The fastest answer since then. Smaller pipelines can't save this time.
+    round_trip: Duration,
+    /// The limit does not rise until the next pipelines have taken this long in all. The first ones after a timeout have releases, whose
+    /// answers are short, so they would make the link look faster than it is.
+    pause: Duration,
 }
 
 impl Default for PipelineLimit {
     fn default() -> Self {
         Self {
             bytes: LARGEST,
-            target: Duration::ZERO,
+            timeout: Duration::ZERO,
+            round_trip: Duration::MAX,
+            pause: Duration::ZERO,
         }
     }
 }
@@ -32,14 +39,22 @@ impl PipelineLimit {
     pub(crate) fn timed_out(&mut self, bytes: usize, after: Duration) {
         if bytes > SMALLEST {
             self.bytes = SMALLEST.max(self.bytes / 2);
-            self.target = after / 4 * 3;
+            (self.timeout, self.pause) = (after, after);
+            self.round_trip = Duration::MAX;
         }
     }
 
-    /// A pipeline of `bytes` was answered. The limit rises to the size that would reach the target at the same speed, but at most to
-    /// twice `bytes`: a link may be fast only for short bursts.
+    /// A pipeline of `bytes` was answered. The limit rises to the size that would use three quarters of the time that is left
+    /// after a round trip. But it rises at most to twice `bytes`, because a link may be fast only for short bursts.
     pub(crate) fn answered(&mut self, bytes: usize, after: Duration) {
-        let percent = self.target.as_micros() * 100 / after.as_micros().max(1);
+        self.round_trip = self.round_trip.min(after);
+        self.pause = self.pause.saturating_sub(after);
+        if !self.pause.is_zero() {
+            return;
+        }
+        let target = self.timeout.saturating_sub(self.round_trip) / 4 * 3;
+        let needed = after.saturating_sub(self.round_trip);
+        let percent = target.as_micros() * 100 / needed.as_micros().max(1);
         let percent = usize::try_from(percent).unwrap_or(usize::MAX).min(200);
         self.bytes = (bytes * percent / 100).clamp(self.bytes, LARGEST);
     }
@@ -52,13 +67,15 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_millis(500);
 
     /// Sends 100 full pipelines, each of which takes `time`. Returns the number of timeouts.
-    fn send(limit: &mut PipelineLimit, time: impl Fn(usize) -> Duration) -> usize {
+    fn send(limit: &mut PipelineLimit, time_of: impl Fn(usize) -> Duration) -> usize {
         let times_out = |_: &u32| {
-            let (bytes, time) = (limit.bytes, time(limit.bytes));
+            let (bytes, time) = (limit.bytes, time_of(limit.bytes));
             if time < TIMEOUT {
                 limit.answered(bytes, time);
             } else {
                 limit.timed_out(bytes, TIMEOUT);
+                // the handshake of the next stream
+                limit.answered(100, time_of(100));
             }
             time >= TIMEOUT
         };
@@ -82,7 +99,7 @@ mod tests {
         let mut limit = PipelineLimit::default();
         send(&mut limit, |_| TIMEOUT);
         assert_eq!(limit.bytes, SMALLEST);
-        send(&mut limit, |_| Duration::from_millis(300));
+        send(&mut limit, |_| Duration::from_millis(450));
         assert_eq!(limit.bytes, LARGEST);
     }
 
@@ -91,7 +108,17 @@ mod tests {
         let mut limit = PipelineLimit::default();
         limit.timed_out(LARGEST, TIMEOUT);
         limit.timed_out(1_000, TIMEOUT);
-        limit.answered(1_000, Duration::ZERO);
+        for _ in 0..1_000 {
+            limit.answered(1_000, Duration::from_millis(1));
+        }
+        assert_eq!(limit.bytes, LARGEST / 2);
+    }
+
+    #[test]
+    fn the_first_quick_answers_after_a_timeout_do_not_raise_the_limit() {
+        let mut limit = PipelineLimit::default();
+        limit.timed_out(LARGEST, TIMEOUT);
+        limit.answered(limit.bytes, TIMEOUT / 10);
         assert_eq!(limit.bytes, LARGEST / 2);
     }
 }
