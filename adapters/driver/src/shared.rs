@@ -451,12 +451,13 @@ impl ClientState {
 }
 
 impl Shared {
-    /// Whether a guard of this client holds one of these keys, and the log has not said so lately.
+    /// Whether a guard of this client holds one of these keys, and the log has not said so lately, nor too often for other keys.
     pub(crate) fn must_warn_of_own_lock(&mut self, now: Instant, keys: &Keys) -> bool {
         if self.warned.1 <= now {
             self.warned = (FxHashSet::default(), now + WARN_AGAIN);
         }
-        self.core.holds_any(keys) && self.warned.0.insert(keys.clone())
+        let warned = &mut self.warned.0;
+        warned.len() < log::MOST_LINES && self.core.holds_any(keys) && warned.insert(keys.clone())
     }
 
     fn acquire(&mut self, now: Instant, request: AcquireRequest) -> Result<LockId, RequestError> {

@@ -113,6 +113,24 @@ fn many_waiters_for_a_guard_of_their_own_client_cause_one_warning() {
     }
 }
 
+#[test]
+fn waiters_for_many_guards_of_their_own_client_cause_a_limited_number_of_warnings() {
+    let fleet = Fleet::start(1);
+    let client = logging_client(fleet.urls());
+    thread::scope(|scope| {
+        for number in 0..120 {
+            let request = client.lock(format!("own {number}"));
+            let guard = block_on(request.clone().acquire()).unwrap();
+            let waiting = request.acquire_within(Duration::from_secs(11));
+            scope.spawn(|| {
+                block_on(waiting).unwrap_err();
+                drop(guard);
+            });
+        }
+    });
+    assert_eq!(lines_with(&["`own ", "waits for itself"]).len(), 100);
+}
+
 /// The line about the renewal names the nodes, and must not say that the lock is still held.
 #[test]
 fn the_loss_of_a_lock_comes_after_its_failed_renewal() {
