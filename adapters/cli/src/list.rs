@@ -170,7 +170,7 @@ async fn locks_of(
     pattern: &[u8],
     is_cluster: bool,
 ) -> io::Result<Vec<Bytes>> {
-    /// The key is no string, it has just moved to another node, or this user may not access it and so can't lock it.
+    /// The key has just changed its type, it has just moved to another node, or this user may not access it and so can't lock it.
     const HARMLESS: [&str; 4] = ["WRONGTYPE ", "MOVED ", "ASK ", "permissions to access"];
     if is_cluster && is_cluster_down(&mut node).await? {
         return Err(io::Error::other(CLUSTER_DOWN));
@@ -179,7 +179,9 @@ async fn locks_of(
     let mut cursor = Bytes::from_static(b"0");
     let mut cursors = BTreeSet::new();
     loop {
-        let scan: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", PAGE];
+        let scan: [&[u8]; _] = [
+            b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", PAGE, b"TYPE", b"string",
+        ];
         let (next, keys) = node.call(&scan, page).await??;
         // reads one byte more than an owner has, to notice longer values
         let length = Owner::LEN.to_string();

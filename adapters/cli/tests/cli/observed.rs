@@ -27,6 +27,17 @@ fn list(fleet: &Fleet, arguments: &[&str]) -> Outcome {
     outcome(quorlock_on("list", &fleet.urls(), arguments))
 }
 
+/// Operators watch the number of errors. And each read would count as a use of the key, so the server would evict other keys first.
+#[test]
+fn a_list_reads_no_key_of_another_type() {
+    let _turn = turn::take();
+    let fleet = Fleet::start(1);
+    Connection::to(&fleet[0]).call(&["HSET", "hash", "field", "value"]);
+    Connection::to(&fleet[0]).order(&["SET", "string", "value"]);
+    assert_eq!(list(&fleet, &[]).code(), 0);
+    assert_eq!(calls(&fleet[0], "getrange"), 1);
+}
+
 #[test]
 fn a_list_that_a_server_refuses_is_explained() {
     let _turn = turn::take();
