@@ -22,9 +22,9 @@ const NODES: &str = "quorlock_driver::nodes";
 /// lease, because it would keep the caller's span open.
 const CALLS: &str = "quorlock_driver::calls";
 
-/// The most lines of one kind about single locks in a [`PERIOD`]. An outage hits all locks at once, and the client renews none while it
-/// waits for the log.
-pub(crate) const MOST_LINES: usize = 100;
+/// The most lines of one kind about single locks in a [`PERIOD`]. An outage hits all locks at once, and the client renews no lock
+/// while it waits for the log.
+const MOST_LINES: usize = 100;
 
 const PERIOD: Duration = Duration::from_secs(10);
 

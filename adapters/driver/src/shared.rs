@@ -40,6 +40,9 @@ const SEND: Duration = Duration::from_millis(50);
 /// The log warns of a key once in each period of this length.
 const WARN_AGAIN: Duration = Duration::from_mins(1);
 
+/// The most keys that the log warns of in that period. It leaves out the others, because a slow log would block their callers.
+const MOST_WARNINGS: usize = 100;
+
 /// The changes of a client that callers can wait for.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ClientChanges {
@@ -451,13 +454,13 @@ impl ClientState {
 }
 
 impl Shared {
-    /// Whether a guard of this client holds one of these keys, and the log has not said so lately, nor too often for other keys.
+    /// Whether a guard of this client holds one of these keys, and the log has not said so lately. False if it has warned of too many keys.
     pub(crate) fn must_warn_of_own_lock(&mut self, now: Instant, keys: &Keys) -> bool {
         if self.warned.1 <= now {
             self.warned = (FxHashSet::default(), now + WARN_AGAIN);
         }
         let warned = &mut self.warned.0;
-        warned.len() < log::MOST_LINES && self.core.holds_any(keys) && warned.insert(keys.clone())
+        warned.len() < MOST_WARNINGS && self.core.holds_any(keys) && warned.insert(keys.clone())
     }
 
     fn acquire(&mut self, now: Instant, request: AcquireRequest) -> Result<LockId, RequestError> {

@@ -55,7 +55,7 @@
 //!   [`Client::close`] before your program ends: otherwise any node may miss a release, and keep the key until it expires.
 //!   That includes the release of a guard that was just dropped.
 //! - A pipeline has up to 256 KiB, which is about 2,000 renewals for each round trip. The server must answer it within the time
-//!   limit of your connection. If it does not, the client halves its pipelines, down to 16 KiB. They grow again if the answers
+//!   limit of your connection. If it does not, the client halves that size, down to 16 KiB. The size rises again if the answers
 //!   come early enough.
 //! - The node looks silent until the whole answer to a pipeline has come. So if you raise the time limit above a second, raise
 //!   [`Timing::stall_after`] and [`Timing::stall_limit`] too. After `stall_after`, a silent node gets no requests for new locks.
@@ -185,7 +185,7 @@ fn plain_url(text: &str) -> String {
 struct SharedConnections<C> {
     own: TokioRuntime,
     for_redis_rs: Handle,
-    /// The limit belongs to the connection, because each timeout ends a stream.
+    /// Each timeout ends a stream. So the connection keeps the limit for the next stream.
     connections: BTreeMap<PathBuf, (C, Arc<Mutex<PipelineLimit>>)>,
 }
 

@@ -16,9 +16,9 @@ pub(crate) struct PipelineLimit {
     pub(crate) bytes: usize,
     /// The time limit of the connection, as the last timeout has shown it.
     timeout: Duration,
-    /// The fastest answer since then. Smaller pipelines can't save this time.
+    /// The time of the fastest answer since that timeout. Even the smallest pipeline needs this long.
     round_trip: Duration,
-    /// The limit does not rise until the next pipelines have taken this long in all. The first ones after a timeout have releases, whose
+    /// The limit does not rise until later pipelines have used up this time. The first ones after a timeout have releases, whose
     /// answers are short, so they would make the link look faster than it is.
     pause: Duration,
 }
@@ -35,7 +35,8 @@ impl Default for PipelineLimit {
 }
 
 impl PipelineLimit {
-    /// A pipeline of `bytes` has timed out. If it was small, its size was not the cause.
+    /// A pipeline of `bytes` has timed out. If it was small, its size was not the cause. The new limit does not depend on `bytes`,
+    /// because the server may only have paused.
     pub(crate) fn timed_out(&mut self, bytes: usize, after: Duration) {
         if bytes > SMALLEST {
             self.bytes = SMALLEST.max(self.bytes / 2);
@@ -66,7 +67,7 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_millis(500);
 
-    /// Sends 100 full pipelines, each of which takes `time`. Returns the number of timeouts.
+    /// Sends 100 full pipelines, whose times `time_of` gives. Returns the number of timeouts.
     fn send(limit: &mut PipelineLimit, time_of: impl Fn(usize) -> Duration) -> usize {
         let times_out = |_: &u32| {
             let (bytes, time) = (limit.bytes, time_of(limit.bytes));
