@@ -551,13 +551,18 @@ fn commands_keep_their_order_on_a_crowded_connection() {
     });
 }
 
-/// A connection that answers in order, and needs 1.2 s for each pipeline with an inspection of the key `slow`.
+/// A connection that answers in order, and delays pipelines. A pipeline that has timed out still goes out.
 #[derive(Clone)]
-struct Slow(Arc<tokio::sync::Mutex<ConnectionManager>>);
+struct Slow {
+    inner: Arc<tokio::sync::Mutex<ConnectionManager>>,
+    /// The delay for a pipeline with these bytes.
+    delay: fn(&[u8]) -> Duration,
+    time_limit: Duration,
+}
 
 impl ConnectionLike for Slow {
     fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
-        Box::pin(async move { self.0.lock().await.req_packed_command(command).await })
+        Box::pin(async move { self.inner.lock().await.req_packed_command(command).await })
     }
 
     fn req_packed_commands<'a>(
@@ -566,12 +571,16 @@ impl ConnectionLike for Slow {
         offset: usize,
         count: usize,
     ) -> RedisFuture<'a, Vec<Value>> {
-        Box::pin(async move {
-            let mut inner = self.0.lock().await;
-            if String::from_utf8_lossy(&commands.get_packed_pipeline()).contains("\nslow\r") {
-                tokio::time::sleep(Duration::from_millis(1_200)).await;
-            }
-            inner.req_packed_commands(commands, offset, count).await
+        let delay = (self.delay)(&commands.get_packed_pipeline());
+        let (inner, commands) = (Arc::clone(&self.inner), commands.clone());
+        let answers = tokio::spawn(async move {
+            let mut inner = inner.lock().await;
+            tokio::time::sleep(delay).await;
+            inner.req_packed_commands(&commands, offset, count).await
+        });
+        Box::pin(async {
+            let answers = tokio::time::timeout(self.time_limit, answers).await;
+            answers.map_err(io::Error::from)?.unwrap()
         })
     }
 
@@ -587,7 +596,14 @@ fn a_slow_connection_is_not_replaced() {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let client = redis::Client::open(server.url()).unwrap();
         let connection = client.get_connection_manager().await.unwrap();
-        let connection = Slow(Arc::new(connection.into()));
+        let connection = Slow {
+            inner: Arc::new(connection.into()),
+            delay: |bytes| {
+                let is_slow = String::from_utf8_lossy(bytes).contains("\nslow\r");
+                Duration::from_millis(if is_slow { 1_200 } else { 0 })
+            },
+            time_limit: Duration::MAX,
+        };
         let builder = quorlock_redis::builder([("node", connection)]).unwrap();
         let client = builder.build().unwrap();
         client.inspect("fast").await.unwrap();
@@ -602,39 +618,6 @@ fn a_slow_connection_is_not_replaced() {
     });
 }
 
-/// A connection that carries 200 KB a second, with the default time limit of redis-rs. A pipeline that has timed out still goes out.
-#[derive(Clone)]
-struct Narrow(Arc<tokio::sync::Mutex<ConnectionManager>>);
-
-impl ConnectionLike for Narrow {
-    fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
-        Box::pin(async move { self.0.lock().await.req_packed_command(command).await })
-    }
-
-    fn req_packed_commands<'a>(
-        &'a mut self,
-        commands: &'a Pipeline,
-        offset: usize,
-        count: usize,
-    ) -> RedisFuture<'a, Vec<Value>> {
-        let (link, commands) = (Arc::clone(&self.0), commands.clone());
-        let answers = tokio::spawn(async move {
-            let mut inner = link.lock().await;
-            let bytes = u32::try_from(commands.get_packed_pipeline().len()).unwrap();
-            tokio::time::sleep(Duration::from_micros(5) * bytes).await;
-            inner.req_packed_commands(&commands, offset, count).await
-        });
-        Box::pin(async {
-            let answers = tokio::time::timeout(Duration::from_millis(500), answers).await;
-            answers.map_err(io::Error::from)?.unwrap()
-        })
-    }
-
-    fn get_db(&self) -> i64 {
-        0
-    }
-}
-
 /// A full pipeline needs 1.3 s. After its timeout, the client releases all its keys, and these releases fill the next pipeline.
 #[test]
 fn a_client_recovers_from_a_burst_that_is_too_large_for_its_link() {
@@ -643,7 +626,13 @@ fn a_client_recovers_from_a_burst_that_is_too_large_for_its_link() {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let client = redis::Client::open(server.url()).unwrap();
         let connection = client.get_connection_manager().await.unwrap();
-        let connection = Narrow(Arc::new(connection.into()));
+        let connection = Slow {
+            inner: Arc::new(connection.into()),
+            // 200 KB a second
+            delay: |bytes| Duration::from_micros(5) * u32::try_from(bytes.len()).unwrap(),
+            // the default of redis-rs
+            time_limit: Duration::from_millis(500),
+        };
         let builder = quorlock_redis::builder([("node", connection)]).unwrap();
         let client = builder.build().unwrap();
         let ask = |number| {
