@@ -6,7 +6,9 @@ use std::{slice, thread};
 
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::proxy::{Door, Link, Proxy};
-use quorlock_tests::servers::{Cluster, Options, PRIMARIES, Server, home_of, node_id, slot_of};
+use quorlock_tests::servers::{
+    Cluster, Options, PRIMARIES, Server, calls, home_of, node_id, slot_of,
+};
 use quorlock_tests::{ports, turn};
 
 use crate::support::{Marks, Running, outcome, preload, quorlock_on, wait_until};
@@ -184,23 +186,20 @@ fn a_grant_does_not_end_a_check_that_has_found_different_clusters() {
     for seed in &seeds {
         seed.switch_both(Link::Delay(Duration::from_millis(150)));
     }
-    let mut other = Connection::to(&servers[1]);
-    other.order(&["CONFIG", "RESETSTAT"]);
+    Connection::to(&servers[1]).order(&["CONFIG", "RESETSTAT"]);
     let arguments = ["--cluster", "--wait=4s", "job", "echo", "ran"];
     let urls = seeds.each_ref().map(Proxy::url);
     let run = Running::start(quorlock_on("run", &urls, &arguments));
-    wait_for_request_for_slots(&mut other);
+    wait_for_request_for_slots(&servers[1]);
     seeds[1].switch_door(Door::Hold);
     let ran = run.finish();
     assert_eq!((ran.code(), &*ran.stdout), (64, ""), "{}", ran.stderr);
     assert!(ran.stderr.contains("different clusters"), "{}", ran.stderr);
 }
 
-fn wait_for_request_for_slots(server: &mut Connection) {
+fn wait_for_request_for_slots(server: &Server) {
     wait_until("the slots were read", || {
-        let stats = server.call(&["INFO", "commandstats"]);
-        let stats = String::from_utf8_lossy(stats.bytes());
-        stats.contains("cluster|slots").then_some(())
+        (calls(server, "cluster|slots") > 0).then_some(())
     });
 }
 
@@ -265,12 +264,11 @@ fn run_checks_seeds_that_have_room_for_one_connection() {
 fn run_refuses_different_clusters_even_if_one_goes_silent() {
     let servers = [(); 2].map(|()| whole_cluster(Options::new()));
     let urls = servers.each_ref().map(Server::url);
-    let mut other = Connection::to(&servers[1]);
-    other.order(&["CONFIG", "RESETSTAT"]);
+    Connection::to(&servers[1]).order(&["CONFIG", "RESETSTAT"]);
     let ran = thread::scope(|scope| {
         let arguments = ["--cluster", "-n", "job", "echo", "ran"];
         let run = scope.spawn(move || outcome(quorlock_on("run", &urls, &arguments)));
-        wait_for_request_for_slots(&mut other);
+        wait_for_request_for_slots(&servers[1]);
         thread::sleep(Duration::from_millis(50));
         servers[1].pause();
         run.join().unwrap()

@@ -448,9 +448,6 @@ fn under_nohup_a_hangup_is_nothing() {
 
 /// Above zero if the server has run a script since its statistics were reset.
 fn commands(server: &quorlock_tests::servers::Server) -> usize {
-    let reply = Connection::to(server).call(&["INFO", "commandstats"]);
-    let text = String::from_utf8_lossy(reply.bytes()).into_owned();
-    text.lines()
-        .filter(|line| line.starts_with("cmdstat_eval"))
-        .count()
+    let all = quorlock_tests::servers::statistics(server).into_iter();
+    all.filter(|it| it.name.starts_with("eval")).count()
 }
