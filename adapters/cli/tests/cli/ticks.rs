@@ -65,6 +65,8 @@ fn runs(options: &[&str], trouble: impl FnOnce(&Fleet)) -> Vec<Vec<Duration>> {
                 .current_dir(marks.directory());
             running.push(Running::start(command));
         }
+        // A host that cleans up would delay the start of the other hosts at the last tick.
+        sleep_until(start + interval * ticks);
         for ran in running.into_iter().map(Running::finish) {
             assert_eq!(ran.code(), 0, "{}", ran.stderr);
         }
