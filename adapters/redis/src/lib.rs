@@ -125,10 +125,10 @@ pub fn builder<C: Connection>(
         let node: NodeUrl = plain_url(name.as_ref()).parse()?;
         let name = PathBuf::from(node.name());
         names.push(plain.at(Target::Fixed(Address::Unix(name.clone()))));
-        connections.insert(name, (connection, Arc::default()));
+        connections.insert(name, SharedConnection::new(connection));
     }
     let builder = Builder::new(move || {
-        Ok(Arc::new(SharedConnections {
+        Ok(Arc::new(RuntimeWithoutSockets {
             for_redis_rs: runtime_for_redis_rs()?,
             own: TokioRuntime::on_own_thread()?,
             connections,
@@ -182,21 +182,20 @@ fn plain_url(text: &str) -> String {
 }
 
 /// A runtime that opens no sockets. It looks a connection up by its name, as if that were the path of a Unix socket.
-struct SharedConnections<C> {
+struct RuntimeWithoutSockets<C> {
     own: TokioRuntime,
     for_redis_rs: Handle,
-    /// Each timeout ends a stream. So the connection keeps the limit for the next stream.
-    connections: BTreeMap<PathBuf, (C, Arc<Mutex<PipelineLimit>>)>,
+    connections: BTreeMap<PathBuf, SharedConnection<C>>,
 }
 
-impl<C> fmt::Debug for SharedConnections<C> {
+impl<C> fmt::Debug for RuntimeWithoutSockets<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.own.fmt(f)
     }
 }
 
 #[async_trait::async_trait]
-impl<C: Connection> Runtime for SharedConnections<C> {
+impl<C: Connection> Runtime for RuntimeWithoutSockets<C> {
     async fn resolve(&self, _: &str, _: u16) -> io::Result<Vec<SocketAddr>> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -206,11 +205,8 @@ impl<C: Connection> Runtime for SharedConnections<C> {
     }
 
     async fn connect_unix(&self, name: &Path) -> io::Result<Box<dyn Stream>> {
-        let (mut connection, limit) = self
-            .connections
-            .get(name)
-            .ok_or(io::ErrorKind::NotFound)?
-            .clone();
+        let shared = self.connections.get(name).ok_or(io::ErrorKind::NotFound)?;
+        let mut connection = shared.connection.clone();
         // If the handshake were the first to fail, the client would suspect TLS or a proxy. An error reply is no failure here.
         let ping = redis::cmd("PING");
         let mut asked = connection.req_packed_command(&ping);
@@ -225,7 +221,7 @@ impl<C: Connection> Runtime for SharedConnections<C> {
             return Err(explained(error));
         }
         let _context = self.for_redis_rs.enter();
-        Ok(stream_with_limit(connection, limit))
+        Ok(shared.stream())
     }
 
     fn spawn(&self, task: Task) {
@@ -241,36 +237,48 @@ impl<C: Connection> Runtime for SharedConnections<C> {
     }
 }
 
-/// A stream that sends commands over a connection of [`redis`], for your own [`Runtime`].
-///
-/// redis-rs may connect again in the tokio runtime of the caller. So that runtime must run as long as the connection is used.
-///
-/// Unlike with [`builder`], the pipelines do not become smaller after a timeout. So the time limit of the connection must be long
-/// enough for 256 KiB of commands. Otherwise, the client may not recover from a burst of requests.
-///
-/// # Panics
-/// The caller is not in a tokio runtime.
-pub fn stream<C: Connection>(connection: C) -> Box<dyn Stream> {
-    stream_with_limit(connection, Arc::default())
+/// A connection of [`redis`], for your own [`Runtime`]. Keep one for each node, and call [`stream`](Self::stream) each time that the
+/// client connects.
+pub struct SharedConnection<C> {
+    connection: C,
+    /// Each timeout ends a stream. So the limit is kept here, for the next stream.
+    limit: Arc<Mutex<PipelineLimit>>,
 }
 
-fn stream_with_limit<C: Connection>(
-    connection: C,
-    limit: Arc<Mutex<PipelineLimit>>,
-) -> Box<dyn Stream> {
-    Box::new(Commands {
-        connection,
-        limit,
-        decoder: Decoder::new(DecodeLimits::DEFAULT),
-        written: BytesMut::new(),
-        asked: None,
-        answers: BytesMut::new(),
-        run_id: Arc::default(),
-        uptime: Arc::default(),
-        client_id: None,
-        tokio: Handle::current(),
-        reader: None,
-    })
+impl<C> fmt::Debug for SharedConnection<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SharedConnection").finish_non_exhaustive()
+    }
+}
+
+impl<C: Connection> SharedConnection<C> {
+    /// Shares `connection` with the locks. Your program can go on using its clones.
+    pub fn new(connection: C) -> Self {
+        let limit = Arc::default();
+        Self { connection, limit }
+    }
+
+    /// A new stream that sends the client's commands over this connection.
+    ///
+    /// redis-rs may connect again in the tokio runtime of the caller. So that runtime must run as long as the connection is used.
+    ///
+    /// # Panics
+    /// The caller is not in a tokio runtime.
+    pub fn stream(&self) -> Box<dyn Stream> {
+        Box::new(Commands {
+            connection: self.connection.clone(),
+            limit: Arc::clone(&self.limit),
+            decoder: Decoder::new(DecodeLimits::DEFAULT),
+            written: BytesMut::new(),
+            asked: None,
+            answers: BytesMut::new(),
+            run_id: Arc::default(),
+            uptime: Arc::default(),
+            client_id: None,
+            tokio: Handle::current(),
+            reader: None,
+        })
+    }
 }
 
 /// Parses the commands that the client writes, sends them over the connection, and lets the client read the answers.

@@ -9,7 +9,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use quorlock_redis::Stream;
+use quorlock_redis::{SharedConnection, Stream};
 use redis::aio::ConnectionLike;
 use redis::{Cmd, ErrorKind, Pipeline, RedisFuture, RedisResult, Value};
 
@@ -38,7 +38,7 @@ impl ConnectionLike for Script {
 
 /// A stream over a connection that has these answers.
 fn stream_with(answers: VecDeque<RedisResult<Value>>) -> Box<dyn Stream> {
-    quorlock_redis::stream(Script(Arc::new(Mutex::new(answers))))
+    SharedConnection::new(Script(Arc::new(Mutex::new(answers)))).stream()
 }
 
 fn write(stream: &mut dyn Stream, commands: usize) -> Poll<io::Result<usize>> {
@@ -163,6 +163,18 @@ async fn many_commands_go_out_in_several_pipelines() {
         }
     }
     assert!(replies == b":1\r\n".repeat(COMMANDS));
+}
+
+/// A timeout ends the stream, and the client sends its releases again on the next one.
+#[tokio::test]
+async fn the_next_stream_has_smaller_pipelines_after_a_timeout() {
+    const COMMANDS: usize = 20_000;
+    let mut answers = VecDeque::from([Err(io::Error::from(io::ErrorKind::TimedOut).into())]);
+    answers.resize_with(2 * COMMANDS, || Ok(Value::Int(1)));
+    let shared = SharedConnection::new(Script(Arc::new(Mutex::new(answers))));
+    assert_matches!(write(&mut *shared.stream(), COMMANDS), Poll::Ready(Err(_)));
+    let taken = write(&mut *shared.stream(), COMMANDS);
+    assert_matches!(taken, Poll::Ready(Ok(len)) if len == 128 * 1024);
 }
 
 /// `INFO server` has the paths of the program and of its configuration, and they need not be UTF-8.

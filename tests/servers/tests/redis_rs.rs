@@ -20,8 +20,8 @@ use std::time::Instant;
 
 use futures_lite::future::block_on;
 use quorlock_redis::{
-    AcquireError, Builder, Client, Guard, LostCause, Replication, RestartCheck, Runtime, Stream,
-    Task, Timer, Timing, TokioRuntime, Verdict,
+    AcquireError, Builder, Client, Guard, LostCause, Replication, RestartCheck, Runtime,
+    SharedConnection, Stream, Task, Timer, Timing, TokioRuntime, Verdict,
 };
 use quorlock_tests::conformance;
 use quorlock_tests::conformance::{Adapter, Background, wait_for_releases, wait_until};
@@ -109,7 +109,7 @@ impl Background for Running {
 
 struct Connections {
     inner: TokioRuntime,
-    connections: Mutex<HashMap<SocketAddr, ConnectionManager>>,
+    connections: Mutex<HashMap<SocketAddr, SharedConnection<ConnectionManager>>>,
 }
 
 impl core::fmt::Debug for Connections {
@@ -125,20 +125,17 @@ impl Runtime for Connections {
     }
 
     async fn connect_tcp(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
-        let known = self.connections.lock().unwrap().get(&address).cloned();
-        let connection = if let Some(connection) = known {
-            connection
-        } else {
-            let client = redis::Client::open(format!("redis://{address}")).unwrap();
-            // in `one_byte_at_a_time`, the answer to the handshake takes five seconds or more
-            let patience = Some(Duration::from_secs(30));
-            let config = ConnectionManagerConfig::new().set_response_timeout(patience);
-            let connection = ConnectionManager::new_with_config(client, config).await;
-            let connection = connection.map_err(io::Error::other)?;
-            let mut connections = self.connections.lock().unwrap();
-            connections.entry(address).or_insert(connection).clone()
-        };
-        Ok(quorlock_redis::stream(connection))
+        if let Some(known) = self.connections.lock().unwrap().get(&address) {
+            return Ok(known.stream());
+        }
+        let client = redis::Client::open(format!("redis://{address}")).unwrap();
+        // in `one_byte_at_a_time`, the answer to the handshake takes five seconds or more
+        let patience = Some(Duration::from_secs(30));
+        let config = ConnectionManagerConfig::new().set_response_timeout(patience);
+        let connection = ConnectionManager::new_with_config(client, config).await;
+        let shared = SharedConnection::new(connection.map_err(io::Error::other)?);
+        let mut connections = self.connections.lock().unwrap();
+        Ok(connections.entry(address).or_insert(shared).stream())
     }
 
     fn spawn(&self, task: Task) {
@@ -536,7 +533,7 @@ fn commands_keep_their_order_on_a_crowded_connection() {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let client = redis::Client::open(server.url()).unwrap();
         let connection = client.get_connection_manager().await.unwrap();
-        let mut stream = quorlock_redis::stream(Crowded(connection, Arc::new(true.into())));
+        let mut stream = SharedConnection::new(Crowded(connection, Arc::new(true.into()))).stream();
         let command = redis::cmd("INCR").arg("counter").get_packed_command();
         for _ in 0..2 {
             poll_fn(|cx| stream.poll_write(cx, &command)).await.unwrap();
