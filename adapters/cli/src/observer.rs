@@ -173,14 +173,8 @@ impl Observer {
     /// The URLs lead to different clusters.
     pub(crate) async fn connect_all(&self, args: &AskArgs) -> Result<(), Failed> {
         let (client, limit) = (&self.client, args.wait / 8 * 3);
-        let seeds = seeds::check(
-            &args.nodes,
-            &self.secrets,
-            &self.urls,
-            limit,
-            Duration::MAX,
-            pending(),
-        );
+        let seeds = seeds::to_check(&args.nodes, &self.secrets, &self.urls);
+        let checking = seeds::check(&seeds, limit, Duration::MAX, pending());
         let connecting = async {
             self.wait_for_nodes(args.wait / 2).await;
             let mut slow = client.nodes();
@@ -189,7 +183,7 @@ impl Observer {
             self.wait_for_nodes(rest).await;
             slow
         };
-        let (answers, slow) = join(seeds, connecting).await;
+        let (answers, slow) = join(checking, connecting).await;
         answers?.warnings.iter().for_each(complain);
         let nodes = client.nodes();
         let voting = nodes.iter().filter(|it| it.problem.is_none());

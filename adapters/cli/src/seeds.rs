@@ -34,16 +34,14 @@ const SILENT_SEED: Duration = Duration::from_millis(100);
 
 /// The checks of `quorlock run`. A distant seed looks like a silent one at first, and a silent seed must not delay the command for
 /// long. So there are up to three checks: before the request, during the request, and while the command runs.
-pub(crate) struct SeedCheck<'a> {
-    args: &'a NodeArgs,
-    secrets: &'a Secrets,
-    /// The seeds. Empty once all have sent their maps.
-    urls: Vec<NodeUrl>,
+pub(crate) struct SeedCheck {
+    /// Empty once all have sent their maps.
+    seeds: Vec<NodeUrl>,
     /// Whether the first check has needed all of its time.
     has_timed_out: bool,
 }
 
-impl<'a> SeedCheck<'a> {
+impl SeedCheck {
     /// The first check. The request waits for it, so the seeds get little time: a sixteenth of `--wait`, but between 250 ms and a
     /// second. For a single try, they get a second. They never get more than a sixteenth of a ticket's lease, or of the time that
     /// a job's mark lasts.
@@ -51,8 +49,8 @@ impl<'a> SeedCheck<'a> {
     /// # Errors
     /// The seeds belong to different clusters.
     pub(crate) async fn before_request(
-        args: &'a RunArgs,
-        secrets: &'a Secrets,
+        args: &RunArgs,
+        secrets: &Secrets,
         groups: &[NodeGroup],
     ) -> Result<Self, Failed> {
         let limit = match args.wait() {
@@ -63,20 +61,18 @@ impl<'a> SeedCheck<'a> {
         let spans = [args.ticket.as_ref().map(Ticket::ttl), args.done_for()];
         let spans = spans.into_iter().flatten();
         let limit = spans.fold(limit, |limit, span| limit.min(span / 16));
-        let urls = match groups {
-            [cluster] if args.nodes.cluster => cluster.nodes()?,
+        let seeds = match groups {
+            [cluster] if args.nodes.cluster => to_check(&args.nodes, secrets, &cluster.nodes()?),
             _ => Vec::new(),
         };
-        let mut seeds = Self {
-            args: &args.nodes,
-            secrets,
-            urls,
+        let mut check = Self {
+            seeds,
             has_timed_out: false,
         };
         let began = Instant::now();
-        seeds.ask_seeds(limit, SILENT_SEED, pending()).await?;
-        seeds.has_timed_out = began.elapsed() >= limit;
-        Ok(seeds)
+        check.ask_seeds(limit, SILENT_SEED, pending()).await?;
+        check.has_timed_out = began.elapsed() >= limit;
+        Ok(check)
     }
 
     /// Runs `request`, and with it the second check if the first one has timed out. After the grant, the seeds get about twice
@@ -113,23 +109,28 @@ impl<'a> SeedCheck<'a> {
         give_up: impl Future<Output = ()>,
     ) -> Result<(), Failed> {
         let answers = {
-            let mut check = pin!(check(
-                self.args,
-                self.secrets,
-                &self.urls,
-                limit,
-                grace,
-                give_up
-            ));
+            let mut check = pin!(check(&self.seeds, limit, grace, give_up));
             // each lookup of a host name starts a thread that may outlast the check, so each poll blocks the signals for new threads
             poll_fn(|cx| with_caught_signals_blocked(|| check.as_mut().poll(cx))).await?
         };
         // ignore the warnings, because the client reports the nodes that it needs and can't use
-        if answers.maps.len() == self.urls.len() {
-            self.urls.clear();
+        if answers.maps.len() == self.seeds.len() {
+            self.seeds.clear();
         }
         Ok(())
     }
+}
+
+/// The seeds for [`check`], with their secrets. Empty if there is nothing to compare.
+pub(crate) fn to_check(args: &NodeArgs, secrets: &Secrets, urls: &[NodeUrl]) -> Vec<NodeUrl> {
+    let seeds: Vec<_> = urls.iter().map(|it| secrets.add_to(it.clone())).collect();
+    // If only some URLs have TLS, the client will refuse them. One is mistyped, so do not send the password without TLS.
+    let with_tls = seeds.iter().filter(|it| it.config().tls).count();
+    let is_mixed = 0 < with_tls && with_tls < seeds.len();
+    if !args.cluster || seeds.len() < 2 || is_mixed {
+        return Vec::new();
+    }
+    seeds
 }
 
 /// Asks all seeds for their maps of slots. Each seed has `limit` to answer. If the first answer arrives after a time T, the
@@ -138,32 +139,21 @@ impl<'a> SeedCheck<'a> {
 /// # Errors
 /// The maps of two seeds have no node in common, and a second attempt confirms that or gets no map from one of these seeds.
 pub(crate) async fn check(
-    args: &NodeArgs,
-    secrets: &Secrets,
-    urls: &[NodeUrl],
+    seeds: &[NodeUrl],
     limit: Duration,
     grace: Duration,
     give_up: impl Future<Output = ()>,
 ) -> Result<SeedAnswers, Failed> {
-    if !args.cluster || urls.len() < 2 {
-        return Ok(SeedAnswers::default());
-    }
-    let seeds: Vec<_> = urls.iter().map(|it| secrets.add_to(it.clone())).collect();
-    let with_tls = seeds.iter().filter(|it| it.config().tls).count();
-    if 0 < with_tls && with_tls < seeds.len() {
-        // The client will refuse these URLs. One of them is mistyped, so do not send the password without TLS.
-        return Ok(SeedAnswers::default());
-    }
     let first = tokio::select! {
         biased;
-        first = SeedAnswers::ask(&seeds, limit, grace) => first,
+        first = SeedAnswers::ask(seeds, limit, grace) => first,
         () = give_up => SeedAnswers::default(),
     };
     let Some(suspects) = first.disjoint_pair() else {
         return Ok(first);
     };
     sleep(FAILOVER).await;
-    let second = SeedAnswers::ask(&seeds, limit, Duration::MAX).await;
+    let second = SeedAnswers::ask(seeds, limit, Duration::MAX).await;
     // a seed that is silent now has not shown that it belongs to the same cluster
     let is_silent = |name: &&String| !second.maps.contains_key(*name);
     let unchecked = suspects.iter().any(is_silent).then_some(suspects);
