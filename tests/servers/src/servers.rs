@@ -132,6 +132,12 @@ impl Server {
         self.signal(Signal::CONT);
     }
 
+    /// Stops the process as a service manager does (SIGTERM), and waits for its end. A primary first lets its replicas catch up.
+    pub fn stop(&self) {
+        self.signal(Signal::TERM);
+        let _ = self.process().wait();
+    }
+
     /// Kills the process (SIGKILL) and waits for its end. It loses everything in its memory.
     pub fn kill(&self) {
         end(&mut self.process());

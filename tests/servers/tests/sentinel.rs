@@ -11,7 +11,9 @@ use std::thread;
 use std::time::Instant;
 
 use bytes::BytesMut;
-use quorlock_driver::{Backoff, Client, LostCause, RestartCheck, Timing, Ttl, Verdict};
+use quorlock_driver::{
+    Backoff, Client, LostCause, Replication, RestartCheck, Timing, Ttl, Verdict,
+};
 use quorlock_resp::encode;
 use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::{Connection, keys};
@@ -25,6 +27,7 @@ on_each_make!(
     a_sentinel_that_has_missed_a_failover_is_outvoted,
     a_client_follows_a_failover_that_a_frozen_replica_holds_up,
     a_sentinel_without_a_password_accepts_a_client_with_one,
+    a_holder_keeps_its_lock_during_an_upgrade,
 );
 
 const KEY: &str = "key";
@@ -132,24 +135,68 @@ fn follows_a_slow_failover(plain: &Options, channels: &str) {
     let mut admin = Connection::to(&sentinel);
     admin.order(&["ACL", "SETUSER", "default", channels]);
     let client = client_of(&format!("redis+sentinel://{}/orders", sentinel.address()));
-    wait_until("the sentinel knows both replicas", || {
-        let replicas = admin.call(&["SENTINEL", "REPLICAS", "orders"]);
-        let replicas = String::from_utf8_lossy(replicas.bytes()).into_owned();
-        replicas.matches("\r\nok\r\n").count() == 2
-    });
+    wait_for_two_replicas(&mut admin);
     assert!(locks_on(&client, &old));
     frozen.pause();
-    admin.order(&["SENTINEL", "FAILOVER", "orders"]);
-    wait_until("the sentinel names the new primary", || {
-        let named = admin.call(&["SENTINEL", "get-master-addr-by-name", "orders"]);
-        String::from_utf8_lossy(named.bytes()).contains(&new.port().to_string())
-    });
+    fail_over(&mut admin, &new);
     // without news, the client would ask again only after 10 s
     let until = Instant::now() + Duration::from_secs(4);
     while !locks_on(&client, &new) {
         assert!(Instant::now() < until, "it stays with the old primary");
     }
     frozen.resume();
+}
+
+fn wait_for_two_replicas(sentinel: &mut Connection) {
+    wait_until("the sentinel knows both replicas", || {
+        let replicas = sentinel.call(&["SENTINEL", "REPLICAS", "orders"]);
+        let replicas = String::from_utf8_lossy(replicas.bytes()).into_owned();
+        replicas.matches("\r\nok\r\n").count() == 2
+    });
+}
+
+/// Starts a failover, and waits until the sentinel names the `new` primary.
+fn fail_over(sentinel: &mut Connection, new: &Server) {
+    sentinel.order(&["SENTINEL", "FAILOVER", "orders"]);
+    wait_until("the sentinel names the new primary", || {
+        let named = sentinel.call(&["SENTINEL", "get-master-addr-by-name", "orders"]);
+        String::from_utf8_lossy(named.bytes()).contains(&new.port().to_string())
+    });
+}
+
+/// Follows steps 3 to 5 in changes.md for a primary with replicas. The sentinel has its default settings, so it would start a
+/// failover only after 30 s, when the lease is over.
+fn a_holder_keeps_its_lock_during_an_upgrade(plain: &Options) {
+    const LEASE: Duration = Duration::from_secs(25);
+    let _turn = turn::take();
+    let [old, new] = [(); 2].map(|()| Server::start(plain));
+    let other = Server::start(&plain.clone().with_line("replica-priority 0"));
+    new.follow(&old);
+    other.follow(&old);
+    let sentinel = sentinel_of(&old, 1, plain);
+    let mut admin = Connection::to(&sentinel);
+    wait_for_two_replicas(&mut admin);
+    let url = format!("redis+sentinel://{}/orders", sentinel.address());
+    let builder = quorlock_smol::builder().restart_check(RestartCheck::Off);
+    let builder = builder.max_ttl(Ttl::new(LEASE).unwrap());
+    let builder = builder.replicas(Replication::new(1)).nodes([url]);
+    let client = builder.unwrap().build().unwrap();
+    let guard = smol::block_on(client.lock(KEY).ttl(LEASE).acquire_within(PATIENCE)).unwrap();
+
+    other.restart_empty();
+    other.follow(&old);
+    old.stop();
+    fail_over(&mut admin, &new);
+    old.restart_empty();
+    old.follow(&new);
+
+    wait_until("the new primary renews the lock", || {
+        assert!(guard.is_held(), "the lock is lost");
+        smol::block_on(guard.extend(LEASE)).is_ok()
+    });
+    assert_eq!(keys(&new), [KEY]);
+    let release = smol::block_on(guard.release());
+    assert_eq!(release.verdict, Verdict::Verified, "{release}");
 }
 
 /// `SENTINEL RESET` during a failover leaves its leader with the new epoch and the old primary, until the next failover.
