@@ -422,7 +422,8 @@ fn explained(error: io::Error) -> io::Error {
         }
         Error::General(cause) if cause.starts_with("No CA certificates") => {
             return no_connection(
-                "this system trusts no authority: install ca-certificates, or give the certificate of the server's authority (CA)",
+                "the authorities of this system are missing or can't be read: install ca-certificates, or give the certificate of \
+                 the server's authority (CA)",
             );
         }
         // These two causes contain the current time. With them, the log would report each attempt as a new problem.
