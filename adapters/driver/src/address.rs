@@ -1,7 +1,7 @@
 //! Where a server listens, and how to connect to it.
 
 use core::fmt;
-use core::future::ready;
+use core::future::{self, ready};
 use core::net::SocketAddr;
 use core::pin::pin;
 use core::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use futures_util::future::{BoxFuture, Either, FutureExt, Shared, select};
+use futures_util::future::{BoxFuture, Either, FutureExt, Shared, TryFutureExt, select};
 use futures_util::stream::{FuturesUnordered, StreamExt, pending};
 use quorlock_core::Endpoint;
 
@@ -149,6 +149,10 @@ impl Drop for Rotation {
     }
 }
 
+/// The time after which an unanswered lookup is repeated for the first time. The system repeats a lost packet only after 5 s, which
+/// can cost a lock with the default lease.
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+
 /// A lookup that has taken this long is replaced by a new one.
 const LONGEST_LOOKUP: Duration = Duration::from_mins(1);
 
@@ -194,7 +198,7 @@ impl Lookups {
         let now = runtime.now();
         let start = |name: &(String, u16)| {
             let (runtime, (host, port)) = (Arc::clone(runtime), name.clone());
-            let result = async move { runtime.resolve(&host, port).await.map_err(Arc::new) };
+            let result = async move { look_up(&*runtime, &host, port).await.map_err(Arc::new) };
             let result = result.boxed().shared();
             Lookup { began: now, result }
         };
@@ -208,6 +212,25 @@ impl Lookups {
         locked(&self.open).remove(&name);
         result.map_err(|error| io::Error::new(error.kind(), error))
     }
+}
+
+/// Looks up a name, and asks again while there is no answer. The pauses grow, because each lookup may block a thread. The first
+/// lookup goes on meanwhile: a slow name server may still answer it, and it reports the errors.
+async fn look_up(runtime: &dyn Runtime, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    let again = async {
+        let mut pause = LOOK_AGAIN;
+        runtime.timer(runtime.now() + pause).await;
+        loop {
+            pause += pause / 2;
+            // even if this lookup fails at once, the next one waits for its time
+            let found = runtime.resolve(host, port).or_else(|_| future::pending());
+            if let Ok(found) = within(runtime, pause, found).await {
+                return found;
+            }
+        }
+    };
+    let first = runtime.resolve(host, port);
+    select(first, pin!(again)).await.factor_first().0
 }
 
 /// Puts IPv6 and IPv4 addresses in turn. So the second attempt reaches a host if one of the two networks is down.
@@ -285,7 +308,6 @@ mod tests {
         reason = "tests fail by panicking"
     )]
 
-    use core::future;
     use core::pin::Pin;
     use core::task::{Context, Poll, Waker};
     use std::path::Path;
@@ -300,6 +322,8 @@ mod tests {
 
     /// A runtime for five ports: 0 is silent, 1 refuses connections, 2 accepts them and hangs up, and 3 hangs up before the
     /// connection is reported. 4 ignores the attempts of the first 700 ms, refuses them until 1.2 s, and then accepts them.
+    ///
+    /// Lookups of the name `dead` get no answer. Those of `lossy` get none in the first 2 s, and an error until 4 s.
     #[derive(Debug)]
     struct Host {
         addresses: Vec<SocketAddr>,
@@ -308,6 +332,8 @@ mod tests {
         passed: Arc<Mutex<Duration>>,
         /// The time of each attempt.
         tried: Mutex<Vec<(SocketAddr, Duration)>>,
+        /// The time of each lookup, in milliseconds.
+        looked_up: Mutex<Vec<u128>>,
     }
 
     struct Connection;
@@ -349,8 +375,14 @@ mod tests {
 
     #[async_trait::async_trait]
     impl Runtime for Host {
-        async fn resolve(&self, _: &str, _: u16) -> io::Result<Vec<SocketAddr>> {
-            Ok(self.addresses.clone())
+        async fn resolve(&self, host: &str, _: u16) -> io::Result<Vec<SocketAddr>> {
+            let passed = self.passed.lock().unwrap().as_millis();
+            self.looked_up.lock().unwrap().push(passed);
+            match (host, passed) {
+                ("dead", _) | ("lossy", ..2_000) => future::pending().await,
+                ("lossy", ..4_000) => Err(io::ErrorKind::WouldBlock.into()),
+                _ => Ok(self.addresses.clone()),
+            }
         }
 
         async fn connect_tcp(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
@@ -395,6 +427,7 @@ mod tests {
             started: Instant::now(),
             passed: Arc::default(),
             tried: Mutex::default(),
+            looked_up: Mutex::default(),
         };
         let address = Address::Tcp {
             host: "h".to_owned(),
@@ -479,6 +512,26 @@ mod tests {
         assert_eq!(done, Some(Ok(())));
         let times = at.iter().filter(|it| it.0 == "10.0.0.3:4").map(|it| it.1);
         assert_eq!(times.collect::<Vec<_>>(), [0, 750, 1_250]);
+    }
+
+    /// Looks up a name for a minute at most. Returns whether it was found, and the time of each lookup in milliseconds.
+    fn lookups_of(name: &str) -> (bool, Vec<u128>) {
+        let (host, lookups) = (Arc::new(host(&["10.0.0.1:2"]).0), Lookups::default());
+        let runtime: Arc<dyn Runtime> = Arc::<Host>::clone(&host);
+        let mut lookup = pin!(lookups.resolve(&runtime, (name.to_owned(), 2)));
+        let mut polls = (0..100).take_while(|_| *locked(&host.passed) < LONGEST_LOOKUP);
+        let result = polls.find_map(|_| lookup.as_mut().now_or_never());
+        let mut times = locked(&host.looked_up).clone();
+        times.retain(|it| *it < LONGEST_LOOKUP.as_millis());
+        (result.is_some_and(|it| it.is_ok()), times)
+    }
+
+    #[test]
+    fn an_unanswered_lookup_is_repeated_with_growing_pauses() {
+        assert_eq!(lookups_of("healthy"), (true, vec![0]));
+        assert_eq!(lookups_of("lossy"), (true, vec![0, 1_000, 2_500, 4_750]));
+        let (is_found, times) = lookups_of("dead");
+        assert_eq!((is_found, times.len()), (false, 9));
     }
 
     /// On a busy machine, the connect or the first write fails before the read can notice the hang-up.

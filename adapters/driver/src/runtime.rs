@@ -25,7 +25,8 @@ pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// An async runtime.
 #[async_trait::async_trait]
 pub trait Runtime: Debug + Send + Sync + 'static {
-    /// Looks up the addresses of a host, the preferred ones first. `host` may also be an IP address.
+    /// Looks up the addresses of a host, the preferred ones first. `host` may also be an IP address. If a lookup takes over a
+    /// second, the driver starts more of them beside it.
     ///
     /// The default asks the system on a new thread. It uses no pool of the runtime: tokio's panics if no thread can be started.
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
