@@ -2,7 +2,7 @@
 
 use core::fmt;
 use core::future::{self, ready};
-use core::net::SocketAddr;
+use core::net::{IpAddr, SocketAddr};
 use core::pin::pin;
 use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
@@ -109,7 +109,9 @@ pub(crate) async fn connect(
         let is_before = |it: &&SocketAddr| Some(*it) < addresses.first();
         addresses.iter().filter(is_before).count()
     };
-    let stream = race(&**runtime, addresses).await?;
+    let to_new = pin!(connect_to_new_address(&**runtime, host, port, &addresses));
+    let to_known = pin!(race(&**runtime, &addresses));
+    let stream = select(to_known, to_new.map(Ok)).await.factor_first().0?;
     let rotation = Rotation {
         start: start.cloned(),
         skipped,
@@ -233,11 +235,37 @@ async fn look_up(runtime: &dyn Runtime, host: &str, port: u16) -> io::Result<Vec
     select(first, pin!(again)).await.factor_first().0
 }
 
+/// Looks a name up again once in each [`AGAIN`], until it has an address that is not `known` and accepts a connection. The server
+/// may have moved, and its old address may drop all packets.
+async fn connect_to_new_address(
+    runtime: &dyn Runtime,
+    host: &str,
+    port: u16,
+    known: &[SocketAddr],
+) -> Box<dyn Stream> {
+    if is_ip_address(host) {
+        return future::pending().await;
+    }
+    loop {
+        runtime.timer(runtime.now() + AGAIN).await;
+        let mut found = look_up(runtime, host, port).await.unwrap_or_default();
+        found.retain(|it| !known.contains(it));
+        if let Ok(stream) = race(runtime, &found).await {
+            return stream;
+        }
+    }
+}
+
+fn is_ip_address(host: &str) -> bool {
+    host.parse::<IpAddr>().is_ok()
+}
+
 /// Puts IPv6 and IPv4 addresses in turn. So the second attempt reaches a host if one of the two networks is down.
-fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+fn alternate(addresses: &[SocketAddr]) -> Vec<SocketAddr> {
     let preferred = addresses.first().is_some_and(SocketAddr::is_ipv6);
     let (one, other): (Vec<_>, Vec<_>) = addresses
-        .into_iter()
+        .iter()
+        .copied()
         .partition(|address| address.is_ipv6() == preferred);
     let (mut one, mut other) = (one.into_iter(), other.into_iter());
     let mut order = Vec::new();
@@ -248,7 +276,7 @@ fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
 }
 
 /// Tries the addresses, and returns the first connection. The next attempt starts after [`APART`], or as soon as one fails.
-async fn race(runtime: &dyn Runtime, addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Stream>> {
+async fn race(runtime: &dyn Runtime, addresses: &[SocketAddr]) -> io::Result<Box<dyn Stream>> {
     let addresses = alternate(addresses);
     let mut waiting = addresses.iter().copied();
     let mut running = FuturesUnordered::new();

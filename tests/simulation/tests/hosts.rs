@@ -3002,6 +3002,8 @@ mod blocking;
 mod changes;
 #[path = "hosts/events.rs"]
 mod events;
+#[path = "hosts/names.rs"]
+mod names;
 #[path = "hosts/sentinels.rs"]
 mod sentinels;
 #[path = "hosts/unlocking.rs"]

@@ -1,0 +1,96 @@
+//! Tests how the driver follows host names whose addresses change, in virtual time.
+
+use core::future::pending;
+use core::net::SocketAddr;
+use core::pin::Pin;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use quorlock_driver::{Builder, Client, Runtime, Stream, Task, Timer};
+use quorlock_simulation::hosts::Hosts;
+
+use super::{SECOND, within};
+
+/// An address that drops all packets.
+const SILENT: &str = "10.0.0.1:1";
+
+/// A world with a name server.
+#[derive(Clone, Debug)]
+struct Named {
+    world: Hosts,
+    /// The address of each name. A lookup of another name fails.
+    addresses: Arc<Mutex<BTreeMap<String, SocketAddr>>>,
+}
+
+impl Named {
+    fn new(nodes: usize) -> Self {
+        Self {
+            world: Hosts::new(nodes, 0),
+            addresses: Arc::default(),
+        }
+    }
+
+    fn set(&self, name: &str, address: &str) {
+        let mut addresses = self.addresses.lock().unwrap();
+        addresses.insert(name.to_owned(), address.parse().unwrap());
+    }
+
+    fn client(&self, names: &[&str]) -> Client {
+        let runtime = self.clone();
+        let builder = Builder::new(|| Ok(Arc::new(runtime) as Arc<dyn Runtime>));
+        builder.nodes(names).unwrap().build().unwrap()
+    }
+}
+
+#[async_trait::async_trait]
+impl Runtime for Named {
+    async fn resolve(&self, host: &str, _: u16) -> io::Result<Vec<SocketAddr>> {
+        let address = self.addresses.lock().unwrap().get(host).copied();
+        Ok(vec![address.ok_or(io::ErrorKind::NotFound)?])
+    }
+
+    async fn connect_tcp(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
+        if address.to_string() == SILENT {
+            return pending().await;
+        }
+        self.world.connect_tcp(address).await
+    }
+
+    fn spawn(&self, task: Task) {
+        Runtime::spawn(&self.world, task);
+    }
+
+    fn timer(&self, at: Instant) -> Pin<Box<dyn Timer>> {
+        self.world.timer(at)
+    }
+
+    fn now(&self) -> Instant {
+        self.world.now()
+    }
+
+    fn is_simulated(&self) -> bool {
+        true
+    }
+
+    fn random(&self) -> u64 {
+        Runtime::random(&self.world)
+    }
+}
+
+/// The name has its old address for a second longer. An attempt to connect to that address would last for 5 s.
+#[test]
+fn a_holder_finds_a_server_that_has_moved_while_its_old_address_is_silent() {
+    let named = Named::new(1);
+    named.set("node", "127.0.0.1:1");
+    named.world.clone().run(async move {
+        let (client, world) = (named.client(&["node"]), &named.world);
+        let guard = client.lock("key").ttl(4 * SECOND).acquire().await.unwrap();
+        named.set("node", SILENT);
+        world.cut(0);
+        world.sleep(SECOND).await;
+        named.set("node", "127.0.0.2:1");
+        assert!(within(world, 20 * SECOND, guard.lost()).await.is_none());
+    });
+}
