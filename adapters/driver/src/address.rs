@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use futures_util::future::{BoxFuture, Either, FutureExt, Shared, TryFutureExt, select};
-use futures_util::stream::{FuturesUnordered, StreamExt, pending};
+use futures_util::stream::{BoxStream, FuturesUnordered, StreamExt, pending, unfold};
 use quorlock_core::Endpoint;
 
 use crate::runtime::{Runtime, Stream, within};
@@ -74,6 +74,27 @@ const AGAIN: Duration = Duration::from_millis(500);
 /// Is called before each step of an attempt to connect, with the reason to give if the attempt times out in that step.
 pub(crate) type OnStep<'a> = &'a (dyn Fn(&str) + Sync);
 
+/// The time between two lookups of the name of an open connection.
+const WATCH_PERIOD: Duration = Duration::from_secs(15);
+
+/// A name has moved if this many lookups in a row lack the address of the connection. Fewer are not enough: one of several name
+/// servers may keep an old record for 30 s, and some name servers list only a part of the addresses.
+const MOVED_AFTER: u32 = 3;
+
+/// The longest wait for a connection to the new address of a name that has moved.
+const NEW_ADDRESS_LIMIT: Duration = Duration::from_secs(5);
+
+/// While the host name of a connection leads elsewhere, this says so once in each [`WATCH_PERIOD`]. It never ends.
+pub(crate) type NameWatch = BoxStream<'static, String>;
+
+/// A new connection.
+pub(crate) struct Opened {
+    pub(crate) stream: Box<dyn Stream>,
+    pub(crate) rotation: Rotation,
+    /// `None` if the address has no host name.
+    pub(crate) name_watch: Option<NameWatch>,
+}
+
 /// Connects to the address of a node that answers first. The caller sets the time limit. `tls_advice` tells the user what to do
 /// if the port has no TLS.
 #[cfg_attr(
@@ -86,13 +107,17 @@ pub(crate) async fn connect(
     address: &Address,
     tls_advice: &str,
     on_step: OnStep<'_>,
-) -> io::Result<(Box<dyn Stream>, Rotation)> {
+) -> io::Result<Opened> {
     const TOO_LONG: &str = "it took too long to connect";
     let (host, port, tls) = match address {
         Address::Tcp { host, port, tls } => (host, *port, tls),
         Address::Unix(path) => {
             on_step(TOO_LONG);
-            return Ok((runtime.connect_unix(path).await?, Rotation::default()));
+            return Ok(Opened {
+                stream: runtime.connect_unix(path).await?,
+                rotation: Rotation::default(),
+                name_watch: None,
+            });
         }
     };
     on_step("the name server did not answer in time");
@@ -111,7 +136,7 @@ pub(crate) async fn connect(
     };
     let to_new = pin!(connect_to_new_address(&**runtime, host, port, &addresses));
     let to_known = pin!(race(&**runtime, &addresses));
-    let stream = select(to_known, to_new.map(Ok)).await.factor_first().0?;
+    let (peer, stream) = select(to_known, to_new.map(Ok)).await.factor_first().0?;
     let rotation = Rotation {
         start: start.cloned(),
         skipped,
@@ -127,7 +152,41 @@ pub(crate) async fn connect(
         Some(tls) => match *tls {},
         None => stream,
     };
-    Ok((stream, rotation))
+    let name_watch = || watch_name(Arc::clone(runtime), host.clone(), port, peer);
+    Ok(Opened {
+        stream,
+        rotation,
+        name_watch: (!is_ip_address(host)).then(name_watch),
+    })
+}
+
+/// Watches whether a name still leads to `peer`, the address of a connection. An old record may have led to another server. Without
+/// this watch, the client would stay there, and grant itself the locks that other clients hold on the right server.
+fn watch_name(runtime: Arc<dyn Runtime>, host: String, port: u16, peer: SocketAddr) -> NameWatch {
+    let next = move |(runtime, host, mut misses): (Arc<dyn Runtime>, String, u32)| async move {
+        loop {
+            runtime.timer(runtime.now() + WATCH_PERIOD).await;
+            let Ok(found) = runtime.resolve(&host, port).await else {
+                continue;
+            };
+            let is_missing = !found.contains(&peer);
+            misses = if is_missing {
+                misses.saturating_add(1)
+            } else {
+                0
+            };
+            // the client does not give up a working connection for an address that it can't reach
+            if misses >= MOVED_AFTER
+                && let connecting = race(&*runtime, &found)
+                && let Ok(Ok((new, _))) = within(&*runtime, NEW_ADDRESS_LIMIT, connecting).await
+            {
+                let (old, new) = (peer.ip(), new.ip());
+                let reason = format!("the name {host} has moved from {old} to {new}");
+                return Some((reason, (runtime, host, misses)));
+            }
+        }
+    };
+    unfold((runtime, host, 0), next).boxed()
 }
 
 /// Comes with each connection. If `has_failed` is still set when this is dropped, the next connection begins with the next address
@@ -242,7 +301,7 @@ async fn connect_to_new_address(
     host: &str,
     port: u16,
     known: &[SocketAddr],
-) -> Box<dyn Stream> {
+) -> Accepted {
     if is_ip_address(host) {
         return future::pending().await;
     }
@@ -250,8 +309,8 @@ async fn connect_to_new_address(
         runtime.timer(runtime.now() + AGAIN).await;
         let mut found = look_up(runtime, host, port).await.unwrap_or_default();
         found.retain(|it| !known.contains(it));
-        if let Ok(stream) = race(runtime, &found).await {
-            return stream;
+        if let Ok(accepted) = race(runtime, &found).await {
+            return accepted;
         }
     }
 }
@@ -275,8 +334,11 @@ fn alternate(addresses: &[SocketAddr]) -> Vec<SocketAddr> {
     order
 }
 
+/// An address that has accepted a connection, and that connection.
+type Accepted = (SocketAddr, Box<dyn Stream>);
+
 /// Tries the addresses, and returns the first connection. The next attempt starts after [`APART`], or as soon as one fails.
-async fn race(runtime: &dyn Runtime, addresses: &[SocketAddr]) -> io::Result<Box<dyn Stream>> {
+async fn race(runtime: &dyn Runtime, addresses: &[SocketAddr]) -> io::Result<Accepted> {
     let addresses = alternate(addresses);
     let mut waiting = addresses.iter().copied();
     let mut running = FuturesUnordered::new();
@@ -288,12 +350,12 @@ async fn race(runtime: &dyn Runtime, addresses: &[SocketAddr]) -> io::Result<Box
         let ended = match waiting.len() {
             0 => match select(running.next(), pin!(repeat(runtime, &addresses))).await {
                 Either::Left((ended, _)) => Ok(ended),
-                Either::Right((stream, _)) => return Ok(stream),
+                Either::Right((accepted, _)) => return Ok(accepted),
             },
             _ => within(runtime, APART, running.next()).await,
         };
         match ended {
-            Ok(Some((_, Ok(stream)))) => return Ok(stream),
+            Ok(Some((address, Ok(stream)))) => return Ok((address, stream)),
             Ok(Some((address, Err(error)))) => errors.push((address, error)),
             Ok(None) => return Err(why_unreachable(errors)),
             Err(_still_running) => {}
@@ -303,15 +365,15 @@ async fn race(runtime: &dyn Runtime, addresses: &[SocketAddr]) -> io::Result<Box
 
 /// Tries all addresses once in each [`AGAIN`], until one accepts. This runs beside the first attempts, which a distant server may
 /// still answer, and which report the errors.
-async fn repeat(runtime: &dyn Runtime, addresses: &[SocketAddr]) -> Box<dyn Stream> {
+async fn repeat(runtime: &dyn Runtime, addresses: &[SocketAddr]) -> Accepted {
     runtime.timer(runtime.now() + AGAIN).await;
     loop {
-        let attempts = addresses.iter().map(|it| runtime.connect_tcp(*it));
-        let attempts: FuturesUnordered<_> = attempts.collect();
+        let attempt = |at| runtime.connect_tcp(at).map_ok(move |stream| (at, stream));
+        let attempts: FuturesUnordered<_> = addresses.iter().copied().map(attempt).collect();
         // even if all attempts fail at once, the next ones wait for their time
         let mut accepted = attempts.filter_map(|it| ready(it.ok())).chain(pending());
-        if let Ok(Some(stream)) = within(runtime, AGAIN, accepted.next()).await {
-            return stream;
+        if let Ok(Some(first)) = within(runtime, AGAIN, accepted.next()).await {
+            return first;
         }
     }
 }

@@ -13,9 +13,10 @@ use std::time::Instant;
 
 use bytes::{Buf, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::stream::StreamExt;
 use quorlock_core::{Backoff, Conn, CoreClient, Credentials, Output};
 
-use crate::address::Rotation;
+use crate::address::{NameWatch, Opened, Rotation};
 use crate::log;
 use crate::runtime::{Runtime, Stream, within, write_all};
 use crate::target::{AttemptHistory, Moved, Target};
@@ -49,8 +50,8 @@ const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
 /// No timer is set further ahead than this.
 const LONGEST_TIMER: Duration = Duration::from_hours(24 * 365);
 
-/// A new connection: its socket, its rotation, a watch on the address of the node, and its credentials if there is a [`Provider`].
-type Connected = (Box<dyn Stream>, Rotation, Option<Moved>, Option<Login>);
+/// A new connection, the watch of the sentinels that have named its address, and its credentials if there is a [`Provider`].
+type Connected = (Opened, Option<Moved>, Option<Login>);
 
 pub(crate) struct Transport {
     /// The core's name for the current connection; `None` if there is none.
@@ -61,8 +62,10 @@ pub(crate) struct Transport {
     /// complete it for a server that is gone.
     rotation: Rotation,
     state: SocketState,
-    /// Set while the connection is open and its address is watched.
+    /// Set while the connection is open and sentinels watch its address.
     moved: Option<Moved>,
+    /// Set while the connection is open, if it was opened by a host name.
+    name_watch: Option<NameWatch>,
     /// The checks whether a silent node still answers, the oldest first. Each ends when the node answers on its connection, or
     /// when that connection fails.
     probes: VecDeque<BoxFuture<'static, io::Result<()>>>,
@@ -121,6 +124,8 @@ struct TransportEvents {
     failed: Option<String>,
     /// The sentinels have named another primary.
     moved: Option<String>,
+    /// The host name leads to another address. The connection is still open.
+    name_moved: Option<String>,
 }
 
 impl Transport {
@@ -132,6 +137,7 @@ impl Transport {
             rotation: Rotation::default(),
             state: SocketState::Down,
             moved: None,
+            name_watch: None,
             probes: VecDeque::new(),
             provider: None,
             renewing: None,
@@ -178,12 +184,12 @@ impl Transport {
             };
             let began = runtime.now();
             let connecting = target.connect_watched(&runtime, &history, &on_step);
-            let (stream, rotation, moved) = connecting.await?;
+            let (opened, moved) = connecting.await?;
             if let Some(after) = login.as_mut().and_then(|it| it.renew_after.as_mut()) {
                 // the credentials have aged meanwhile
                 *after = after.saturating_sub(runtime.now().saturating_duration_since(began));
             }
-            Ok((stream, rotation, moved, login))
+            Ok((opened, moved, login))
         });
         self.state = SocketState::Connecting {
             attempt,
@@ -260,9 +266,10 @@ impl Transport {
         {
             match attempt.as_mut().poll(cx) {
                 Poll::Pending => self.news.timeout_reason = locked(timeout_reason).take(),
-                Poll::Ready(Ok((stream, rotation, moved, login))) => {
-                    self.rotation = rotation;
-                    self.state = SocketState::Up(stream);
+                Poll::Ready(Ok((opened, moved, login))) => {
+                    self.rotation = opened.rotation;
+                    self.name_watch = opened.name_watch;
+                    self.state = SocketState::Up(opened.stream);
                     if let Some(login) = login {
                         self.log_in(login);
                     }
@@ -290,7 +297,7 @@ impl Transport {
         self.news.credentials = Some(login.credentials);
     }
 
-    /// Polls the probes, the credentials and the address watch.
+    /// Polls the probes, the credentials and the watches on the address.
     fn poll_background(&mut self, cx: &mut Context<'_>) {
         if self.is_background_polled {
             return;
@@ -311,6 +318,11 @@ impl Transport {
             self.log_in(login);
             // the new timer must be polled once
             cx.waker().wake_by_ref();
+        }
+        while let Some(watch) = &mut self.name_watch
+            && let Poll::Ready(Some(reason)) = watch.poll_next_unpin(cx)
+        {
+            self.news.name_moved = Some(reason);
         }
         if let Some((_, moved)) = &mut self.moved
             && let Poll::Ready(error) = moved.as_mut().poll(cx)
@@ -422,6 +434,9 @@ impl Transport {
         if let Some(reason) = news.moved {
             core.handle_moved(now, conn, &reason);
         }
+        if let Some(reason) = news.name_moved {
+            core.handle_name_moved(now, conn, &reason);
+        }
         if self.takes_output() {
             core.handle_writable(conn);
         }
@@ -437,10 +452,11 @@ impl Transport {
         self.close_sockets();
     }
 
-    /// Closes the socket of the connection, and those of its probes and its address watch.
+    /// Closes the socket of the connection, and those of its probes and its watches.
     fn close_sockets(&mut self) {
         self.state = SocketState::Down;
         self.moved = None;
+        self.name_watch = None;
         self.probes.clear();
         self.renewing = None;
         self.broken = None;

@@ -21,7 +21,7 @@ use futures_util::stream::{self, BoxStream, SelectAll, StreamExt};
 use quorlock_core::sentinel::{NamedPrimary, Sentinel, SentinelError};
 use quorlock_core::{Credentials, Endpoint};
 
-use crate::address::{Address, Lookups, OnStep, Rotation, connect};
+use crate::address::{Address, Lookups, OnStep, Opened, Rotation, connect};
 use crate::log;
 use crate::runtime::{Alarm, Runtime, Stream, within, write_all};
 use crate::tls::Tls;
@@ -71,7 +71,7 @@ const CHANGE_SENTINELS: &str = "let the sentinels watch the TLS port, and set tl
 /// How a node is found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// By its address. A host name is looked up for each connection.
+    /// By its address. A host name is looked up for each connection, and every 15 s while it is open.
     Fixed(Address),
     /// By asking Redis Sentinel for the address of the primary.
     Watched(Arc<Sentinels>),
@@ -142,8 +142,8 @@ impl Target {
     ) -> io::Result<(Box<dyn Stream>, Option<Address>)> {
         let history = AttemptHistory::default();
         let connecting = self.connect_watched(runtime, &history, &|_| ());
-        let (stream, _, moved) = connecting.await?;
-        Ok((stream, moved.map(|(primary, _)| primary)))
+        let (opened, moved) = connecting.await?;
+        Ok((opened.stream, moved.map(|(primary, _)| primary)))
     }
 
     /// Like [`connect`](Self::connect), but reports each step. With the address from the sentinels, it returns a watch that says
@@ -153,7 +153,7 @@ impl Target {
         runtime: &Arc<dyn Runtime>,
         history: &AttemptHistory,
         on_step: OnStep<'_>,
-    ) -> io::Result<(Box<dyn Stream>, Rotation, Option<Moved>)> {
+    ) -> io::Result<(Opened, Option<Moved>)> {
         let lookups = &history.lookups;
         let sentinels = match self {
             Self::Fixed(at) => {
@@ -162,8 +162,7 @@ impl Target {
                 } else {
                     CHANGE_URL
                 };
-                let (stream, rotation) = connect(runtime, lookups, at, advice, on_step).await?;
-                return Ok((stream, rotation, None));
+                return Ok((connect(runtime, lookups, at, advice, on_step).await?, None));
             }
             Self::Watched(sentinels) => sentinels,
         };
@@ -182,10 +181,9 @@ impl Target {
             Either::Left((connected, _)) => connected,
             Either::Right((moved, _)) => return Err(moved),
         };
-        let (stream, rotation) =
-            connected.map_err(|it| io::Error::other(explain(&it.to_string())))?;
+        let opened = connected.map_err(|it| io::Error::other(explain(&it.to_string())))?;
         let moved = Box::pin(async move { watch.moved().await });
-        Ok((stream, rotation, Some((primary, moved))))
+        Ok((opened, Some((primary, moved))))
     }
 }
 
@@ -649,14 +647,14 @@ impl SentinelListener {
         }
         let (runtime, lookups) = (&self.runtime, &self.lookups);
         let connecting = connect(runtime, lookups, &self.address, CHANGE_URL, &|_| ());
-        let (mut stream, rotation) = match connecting.await {
+        let opened = match connecting.await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
                 return Err(self.explain(&sentinel, error));
             }
             connected => connected?,
         };
-        self.rotation = rotation;
-        let mut output = BytesMut::new();
+        self.rotation = opened.rotation;
+        let (mut stream, mut output) = (opened.stream, BytesMut::new());
         sentinel.encode(&mut output);
         // if the sentinel has hung up, the read fails too, and it may find the reason first
         let _ = write_all(&mut *stream, &output).await;

@@ -298,6 +298,21 @@ impl CoreClient {
         }
     }
 
+    /// The connection is open, but the host name of its node now leads to another address. So the connection may lead to the wrong
+    /// server, and the client replaces it. Events repeat the `reason`.
+    ///
+    /// The client keeps the connection if it holds a lock, and another node leads to the same server. That server could not vote as the
+    /// other node until the lease is over. So call this again from time to time.
+    pub fn handle_name_moved(&mut self, now: Instant, conn: Conn, reason: &str) {
+        self.locks.advance(now);
+        let has_duplicate = |name| self.locks.cx.nodes.has_duplicate(name);
+        let is_needed =
+            self.name(conn.node()).is_some_and(has_duplicate) && self.locks.table.holds_lock();
+        if !is_needed && self.link(conn).is_some_and(|link| link.has_connection()) {
+            self.cut(conn.node(), Problem::Disconnected(reason.into()));
+        }
+    }
+
     /// Sets the credentials for a node. Its present connection logs in again, at once or after its handshake. New connections use
     /// them as well. If credentials expire, call this before they do. If the server refuses the new ones, the client closes the
     /// connection, and connects again after a pause. New credentials shorten the long pause after a refusal, and requests then wait

@@ -305,6 +305,20 @@ fn a_node_that_has_moved_is_not_said_to_have_hung_up() {
     wire.asked_to_connect();
 }
 
+#[test]
+fn a_connection_is_replaced_if_its_name_has_moved() {
+    let mut wire = Wire::ready(config(1));
+    let old = wire.conn;
+    wire.client.handle_name_moved(wire.now, old, "a new record");
+    assert_eq!(wire.asked(), Some(Output::Disconnect(old)));
+    let problem = wire.client.problem(wire.now, node(0)).unwrap();
+    assert_eq!(problem.to_string(), "not connected: a new record");
+    wire.to(at(1_000));
+    wire.connect();
+    wire.client.handle_name_moved(wire.now, old, "too late");
+    assert_eq!(wire.asked(), None);
+}
+
 /// A proxy hangs up while its server restarts, and a server pauses writes during a failover.
 #[test]
 fn a_server_that_has_answered_before_is_not_suspected_of_tls() {

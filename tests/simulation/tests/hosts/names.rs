@@ -1,5 +1,6 @@
 //! Tests how the driver follows host names whose addresses change, in virtual time.
 
+use core::assert_matches;
 use core::future::pending;
 use core::net::SocketAddr;
 use core::pin::Pin;
@@ -8,7 +9,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use quorlock_driver::{Builder, Client, Runtime, Stream, Task, Timer};
+use quorlock_driver::{AcquireError, Builder, Client, Runtime, Stream, Task, Timer};
 use quorlock_simulation::hosts::Hosts;
 
 use super::{SECOND, within};
@@ -92,5 +93,65 @@ fn a_holder_finds_a_server_that_has_moved_while_its_old_address_is_silent() {
         world.sleep(SECOND).await;
         named.set("node", "127.0.0.2:1");
         assert!(within(world, 20 * SECOND, guard.lost()).await.is_none());
+    });
+}
+
+/// The name leads to an unrelated server just while the first client connects.
+#[test]
+fn a_client_leaves_the_server_to_which_an_old_record_has_led() {
+    let named = Named::new(2);
+    named.set("node", "127.0.0.2:2");
+    named.world.clone().run(async move {
+        let (misled, world) = (named.client(&["node"]), &named.world);
+        let guard = misled.lock("key").acquire().await.unwrap();
+        named.set("node", "127.0.0.1:1");
+        let other = named.client(&["node"]);
+        let _other = other.lock("key").acquire().await.unwrap();
+        let lost = within(world, 46 * SECOND, guard.lost()).await;
+        assert!(lost.is_some(), "two clients still hold the lock");
+        world.sleep(60 * SECOND).await;
+        let again = misled.lock("key").try_acquire().await;
+        assert_matches!(again, Err(AcquireError::Contended { .. }));
+    });
+}
+
+/// The name fails, leads to an address that does not answer, or leads to another server for 29 s at a time.
+#[test]
+fn a_holder_keeps_its_connection_while_the_name_server_is_confused() {
+    let named = Named::new(2);
+    named.set("node", "127.0.0.1:1");
+    named.world.clone().run(async move {
+        let (client, world) = (named.client(&["node"]), &named.world);
+        let guard = client.lock("key").acquire().await.unwrap();
+        named.addresses.lock().unwrap().clear();
+        world.sleep(120 * SECOND).await;
+        named.set("node", SILENT);
+        world.sleep(120 * SECOND).await;
+        for _ in 0..20 {
+            named.set("node", "127.0.0.1:1");
+            world.sleep(23 * SECOND).await;
+            named.set("node", "127.0.0.2:2");
+            world.sleep(29 * SECOND).await;
+        }
+        assert!(guard.is_held());
+    });
+}
+
+/// The name `a` leads to the server of `b` when the client connects. If `a` moved to its own server, the server with the key could
+/// not vote as `b` until the lease is over.
+#[test]
+fn a_holder_stays_with_the_server_of_another_node_until_it_releases() {
+    let named = Named::new(3);
+    named.set("a", "127.0.0.2:2");
+    named.set("c", "127.0.0.3:3");
+    named.world.clone().run(async move {
+        let (client, world) = (named.client(&["a", "b", "c"]), &named.world);
+        let guard = client.lock("key").acquire().await.unwrap();
+        named.set("a", "127.0.0.1:1");
+        named.set("b", "127.0.0.2:2");
+        assert!(within(world, 300 * SECOND, guard.lost()).await.is_none());
+        guard.release().await;
+        world.sleep(60 * SECOND).await;
+        assert!(client.nodes().iter().all(|it| it.problem.is_none()));
     });
 }
