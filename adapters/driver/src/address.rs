@@ -217,6 +217,9 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// A lookup that has taken this long is replaced by a new one.
 const LONGEST_LOOKUP: Duration = Duration::from_mins(1);
 
+/// How long the result of a slow lookup is kept after its first use. An attempt to connect ends within that time, by default.
+const SLOW_RESULT_KEPT: Duration = Duration::from_secs(10);
+
 /// The open lookups for a node and its sentinels. If the first name server is down, a lookup takes 5 s, and the attempt to
 /// connect times out. So the lookup goes on, and the next attempt gets its result.
 #[derive(Clone, Default)]
@@ -229,6 +232,8 @@ pub(crate) struct Lookups {
 
 struct Lookup {
     began: Instant,
+    /// When an attempt to connect has got the result.
+    used: Option<Instant>,
     result: Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<io::Error>>>>,
 }
 
@@ -250,7 +255,8 @@ impl Lookups {
         Some(start)
     }
 
-    /// Waits for the open lookup of a host and port, or starts one. A result is not kept after it was used.
+    /// Waits for the open lookup of a host and port, or starts one. A result is used once. That of a slow lookup is used twice,
+    /// because a new lookup might leave each attempt too little time for the connection.
     async fn resolve(
         &self,
         runtime: &Arc<dyn Runtime>,
@@ -261,16 +267,32 @@ impl Lookups {
             let (runtime, (host, port)) = (Arc::clone(runtime), name.clone());
             let result = async move { look_up(&*runtime, &host, port).await.map_err(Arc::new) };
             let result = result.boxed().shared();
-            Lookup { began: now, result }
+            Lookup {
+                began: now,
+                used: None,
+                result,
+            }
         };
         let result = {
             let mut open = locked(&self.open);
-            open.retain(|_, lookup| now <= lookup.began + LONGEST_LOOKUP);
+            open.retain(|_, lookup| match lookup.used {
+                Some(used) => now <= used + SLOW_RESULT_KEPT,
+                None => now <= lookup.began + LONGEST_LOOKUP,
+            });
             let lookup = open.entry(name.clone()).or_insert_with_key(start);
             lookup.result.clone()
         };
         let result = result.await;
-        locked(&self.open).remove(&name);
+        let ended = runtime.now();
+        let mut open = locked(&self.open);
+        if let Some(mut lookup) = open.remove(&name)
+            && result.is_ok()
+            && lookup.used.is_none()
+            && lookup.began + LOOK_AGAIN <= ended
+        {
+            lookup.used = Some(ended);
+            open.insert(name, lookup);
+        }
         result.map_err(|error| io::Error::new(error.kind(), error))
     }
 }

@@ -4,6 +4,7 @@ use core::assert_matches;
 use core::future::pending;
 use core::net::SocketAddr;
 use core::pin::Pin;
+use core::time::Duration;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -23,6 +24,7 @@ struct Named {
     world: Hosts,
     /// The address of each name. A lookup of another name fails.
     addresses: Arc<Mutex<BTreeMap<String, SocketAddr>>>,
+    lookup_time: Duration,
 }
 
 impl Named {
@@ -30,6 +32,7 @@ impl Named {
         Self {
             world: Hosts::new(nodes, 0),
             addresses: Arc::default(),
+            lookup_time: Duration::ZERO,
         }
     }
 
@@ -48,6 +51,7 @@ impl Named {
 #[async_trait::async_trait]
 impl Runtime for Named {
     async fn resolve(&self, host: &str, _: u16) -> io::Result<Vec<SocketAddr>> {
+        self.world.sleep(self.lookup_time).await;
         let address = self.addresses.lock().unwrap().get(host).copied();
         Ok(vec![address.ok_or(io::ErrorKind::NotFound)?])
     }
@@ -77,6 +81,22 @@ impl Runtime for Named {
 
     fn random(&self) -> u64 {
         Runtime::random(&self.world)
+    }
+}
+
+/// An attempt to connect has 5 s. The lookup may end before that limit, and leave too little time for the connection.
+#[test]
+fn a_client_connects_whatever_time_the_lookup_takes() {
+    for tenths in 1..120 {
+        let mut named = Named::new(1);
+        named.world = named.world.slow_to_connect(SECOND * 45 / 100);
+        named.lookup_time = SECOND * tenths / 10;
+        named.set("node", "127.0.0.1:1");
+        named.world.clone().run(async move {
+            let limit = named.lookup_time + 2 * SECOND;
+            let ready = named.client(&["node"]).ready(limit).await;
+            assert!(ready.is_ok(), "{:?}: {ready:?}", named.lookup_time);
+        });
     }
 }
 
