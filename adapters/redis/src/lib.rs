@@ -71,6 +71,10 @@
 //! - **For distant servers, raise `set_response_timeout` and `set_connection_timeout`.** By default, redis-rs allows 1 s to
 //!   connect. It needs two round trips for that, and more with TLS. If each attempt times out, the retries above last over two
 //!   minutes. Meanwhile, the client reports only that it took too long to connect.
+//! - **Raise `set_connection_timeout` for a slow name server too.** That limit includes the lookup, and each attempt starts a new
+//!   one. So while a lookup takes over a second, a broken connection costs all locks.
+//! - redis-rs looks up the host name, so the client can't notice that an old DNS record has led to another server. Give each
+//!   deployment its own password.
 //! - A `ConnectionManager` does not reconnect after a timeout, and quorlock can't make it. If a connection is half-open, for
 //!   example because a firewall has forgotten it, the node does not vote until the operating system ends the connection. On Linux,
 //!   that takes about 15 minutes; `TcpSettings::set_user_timeout` of redis-rs shortens it.
