@@ -1,7 +1,7 @@
 //! Where a server listens, and how to connect to it.
 
 use core::fmt;
-use core::future::{self, ready};
+use core::future::{self, poll_fn, ready};
 use core::net::{IpAddr, SocketAddr};
 use core::pin::pin;
 use core::sync::atomic::{AtomicUsize, Ordering};
@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use futures_util::future::{BoxFuture, Either, FutureExt, Shared, TryFutureExt, select};
-use futures_util::stream::{BoxStream, FuturesUnordered, StreamExt, pending, unfold};
-use quorlock_core::Endpoint;
+use futures_util::stream::{FuturesUnordered, StreamExt, pending};
+use quorlock_core::{Endpoint, Output};
 
-use crate::runtime::{Runtime, Stream, within};
+use crate::runtime::{Runtime, Stream, within, write_all};
 use crate::tls::Tls;
 use crate::watched::locked;
 
@@ -74,25 +74,12 @@ const AGAIN: Duration = Duration::from_millis(500);
 /// Is called before each step of an attempt to connect, with the reason to give if the attempt times out in that step.
 pub(crate) type OnStep<'a> = &'a (dyn Fn(&str) + Sync);
 
-/// The time between two lookups of the name of an open connection.
-const WATCH_PERIOD: Duration = Duration::from_secs(15);
-
-/// A name has moved if this many lookups in a row lack the address of the connection. Fewer are not enough: one of several name
-/// servers may keep an old record for 30 s, and some name servers list only a part of the addresses.
-const MOVED_AFTER: u32 = 3;
-
-/// The longest wait for a connection to the new address of a name that has moved.
-const NEW_ADDRESS_LIMIT: Duration = Duration::from_secs(5);
-
-/// While the host name of a connection leads elsewhere, this says so once in each [`WATCH_PERIOD`]. It never ends.
-pub(crate) type NameWatch = BoxStream<'static, String>;
-
 /// A new connection.
 pub(crate) struct Opened {
     pub(crate) stream: Box<dyn Stream>,
     pub(crate) rotation: Rotation,
-    /// `None` if the address has no host name.
-    pub(crate) name_watch: Option<NameWatch>,
+    /// The address to which the host name has led; `None` if there is no host name.
+    pub(crate) peer: Option<SocketAddr>,
 }
 
 /// Connects to the address of a node that answers first. The caller sets the time limit. `tls_advice` tells the user what to do
@@ -116,7 +103,7 @@ pub(crate) async fn connect(
             return Ok(Opened {
                 stream: runtime.connect_unix(path).await?,
                 rotation: Rotation::default(),
-                name_watch: None,
+                peer: None,
             });
         }
     };
@@ -152,41 +139,23 @@ pub(crate) async fn connect(
         Some(tls) => match *tls {},
         None => stream,
     };
-    let name_watch = || watch_name(Arc::clone(runtime), host.clone(), port, peer);
     Ok(Opened {
         stream,
         rotation,
-        name_watch: (!is_ip_address(host)).then(name_watch),
+        peer: (!is_ip_address(host)).then_some(peer),
     })
 }
 
-/// Watches whether a name still leads to `peer`, the address of a connection. An old record may have led to another server. Without
-/// this watch, the client would stay there, and grant itself the locks that other clients hold on the right server.
-fn watch_name(runtime: Arc<dyn Runtime>, host: String, port: u16, peer: SocketAddr) -> NameWatch {
-    let next = move |(runtime, host, mut misses): (Arc<dyn Runtime>, String, u32)| async move {
-        loop {
-            runtime.timer(runtime.now() + WATCH_PERIOD).await;
-            let Ok(found) = runtime.resolve(&host, port).await else {
-                continue;
-            };
-            let is_missing = !found.contains(&peer);
-            misses = if is_missing {
-                misses.saturating_add(1)
-            } else {
-                0
-            };
-            // the client does not give up a working connection for an address that it can't reach
-            if misses >= MOVED_AFTER
-                && let connecting = race(&*runtime, &found)
-                && let Ok(Ok((new, _))) = within(&*runtime, NEW_ADDRESS_LIMIT, connecting).await
-            {
-                let (old, new) = (peer.ip(), new.ip());
-                let reason = format!("the name {host} has moved from {old} to {new}");
-                return Some((reason, (runtime, host, misses)));
-            }
-        }
-    };
-    unfold((runtime, host, 0), next).boxed()
+/// Succeeds if the server answers a `PING` on a new connection, even with an error.
+pub(crate) async fn ping(mut stream: Box<dyn Stream>) -> io::Result<()> {
+    write_all(&mut *stream, Output::PROBE).await?;
+    let mut answer = [0; 64];
+    let read = poll_fn(|cx| stream.poll_read(cx, &mut answer)).await?;
+    // a server without room for clients would also refuse the next connection
+    if read == 0 || answer.starts_with(b"-ERR max number of clients") {
+        return Err(io::ErrorKind::ConnectionRefused.into());
+    }
+    Ok(())
 }
 
 /// Comes with each connection. If `has_failed` is still set when this is dropped, the next connection begins with the next address
@@ -217,8 +186,12 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// A lookup that has taken this long is replaced by a new one.
 const LONGEST_LOOKUP: Duration = Duration::from_mins(1);
 
-/// How long the result of a slow lookup is kept after its first use. An attempt to connect ends within that time, by default.
-const SLOW_RESULT_KEPT: Duration = Duration::from_secs(10);
+/// How long a [kept](Lookups::keep) result may be used. By default, the next attempt to connect begins within that time.
+const KEPT: Duration = Duration::from_secs(10);
+
+/// How many lookups in a row must agree that a name has left its addresses. One of several name servers may still have an old
+/// record, and some name servers list only a part of the addresses.
+const AGREEING: usize = 5;
 
 /// The open lookups for a node and its sentinels. If the first name server is down, a lookup takes 5 s, and the attempt to
 /// connect times out. So the lookup goes on, and the next attempt gets its result.
@@ -232,8 +205,8 @@ pub(crate) struct Lookups {
 
 struct Lookup {
     began: Instant,
-    /// When an attempt to connect has got the result.
-    used: Option<Instant>,
+    /// Whether the result was already known when the lookup `began`.
+    is_kept: bool,
     result: Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<io::Error>>>>,
 }
 
@@ -269,31 +242,33 @@ impl Lookups {
             let result = result.boxed().shared();
             Lookup {
                 began: now,
-                used: None,
+                is_kept: false,
                 result,
             }
         };
         let result = {
             let mut open = locked(&self.open);
-            open.retain(|_, lookup| match lookup.used {
-                Some(used) => now <= used + SLOW_RESULT_KEPT,
-                None => now <= lookup.began + LONGEST_LOOKUP,
-            });
+            open.retain(|_, it| now <= it.began + if it.is_kept { KEPT } else { LONGEST_LOOKUP });
             let lookup = open.entry(name.clone()).or_insert_with_key(start);
             lookup.result.clone()
         };
         let result = result.await;
-        let ended = runtime.now();
-        let mut open = locked(&self.open);
-        if let Some(mut lookup) = open.remove(&name)
-            && result.is_ok()
-            && lookup.used.is_none()
-            && lookup.began + LOOK_AGAIN <= ended
-        {
-            lookup.used = Some(ended);
-            open.insert(name, lookup);
+        let (lookup, ended) = (locked(&self.open).remove(&name), runtime.now());
+        let addresses = result.map_err(|error| io::Error::new(error.kind(), error))?;
+        if lookup.is_some_and(|it| !it.is_kept && it.began + LOOK_AGAIN <= ended) {
+            self.keep(ended, name, addresses.clone());
         }
-        result.map_err(|error| io::Error::new(error.kind(), error))
+        Ok(addresses)
+    }
+
+    /// Lets the next attempt to connect use these addresses, without a lookup.
+    pub(crate) fn keep(&self, now: Instant, name: (String, u16), addresses: Vec<SocketAddr>) {
+        let lookup = Lookup {
+            began: now,
+            is_kept: true,
+            result: ready(Ok(addresses)).boxed().shared(),
+        };
+        locked(&self.open).insert(name, lookup);
     }
 }
 
@@ -316,8 +291,25 @@ async fn look_up(runtime: &dyn Runtime, host: &str, port: u16) -> io::Result<Vec
     select(first, pin!(again)).await.factor_first().0
 }
 
-/// Looks a name up again once in each [`AGAIN`], until it has an address that is not `known` and accepts a connection. The server
-/// may have moved, and its old address may drop all packets.
+/// The new addresses of a name, if [`AGREEING`] lookups have none of the `known` ones.
+pub(crate) async fn new_addresses(
+    runtime: &dyn Runtime,
+    host: &str,
+    port: u16,
+    known: &[SocketAddr],
+) -> io::Result<Option<Vec<SocketAddr>>> {
+    let mut found = Vec::new();
+    for _ in 0..AGREEING {
+        found = look_up(runtime, host, port).await?;
+        if found.iter().any(|it| known.contains(it)) {
+            return Ok(None);
+        }
+    }
+    Ok(Some(found))
+}
+
+/// Waits until a name has left its `known` addresses, and connects to a new one. The server may have moved, and its old address may
+/// drop all packets.
 async fn connect_to_new_address(
     runtime: &dyn Runtime,
     host: &str,
@@ -329,9 +321,9 @@ async fn connect_to_new_address(
     }
     loop {
         runtime.timer(runtime.now() + AGAIN).await;
-        let mut found = look_up(runtime, host, port).await.unwrap_or_default();
-        found.retain(|it| !known.contains(it));
-        if let Ok(accepted) = race(runtime, &found).await {
+        if let Ok(Some(found)) = new_addresses(runtime, host, port, known).await
+            && let Ok(accepted) = race(runtime, &found).await
+        {
             return accepted;
         }
     }

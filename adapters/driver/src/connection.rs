@@ -1,6 +1,5 @@
 //! The connection to one node: its socket, its buffers and its credentials.
 
-use core::future::poll_fn;
 use core::mem;
 use core::panic::AssertUnwindSafe;
 use core::task::{Context, Poll};
@@ -14,11 +13,12 @@ use std::time::Instant;
 use bytes::{Buf, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::StreamExt;
-use quorlock_core::{Backoff, Conn, CoreClient, Credentials, Output};
+use quorlock_core::{Backoff, Conn, CoreClient, Credentials};
 
-use crate::address::{NameWatch, Opened, Rotation};
+use crate::address::{Opened, Rotation, ping};
 use crate::log;
-use crate::runtime::{Runtime, Stream, within, write_all};
+use crate::name_watch::NameMoves;
+use crate::runtime::{Runtime, Stream, within};
 use crate::target::{AttemptHistory, Moved, Target};
 use crate::watched::locked;
 
@@ -50,8 +50,8 @@ const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
 /// No timer is set further ahead than this.
 const LONGEST_TIMER: Duration = Duration::from_hours(24 * 365);
 
-/// A new connection, the watch of the sentinels that have named its address, and its credentials if there is a [`Provider`].
-type Connected = (Opened, Option<Moved>, Option<Login>);
+/// A new connection, the watches on its address, and its credentials if there is a [`Provider`].
+type Connected = (Opened, Option<Moved>, Option<NameMoves>, Option<Login>);
 
 pub(crate) struct Transport {
     /// The core's name for the current connection; `None` if there is none.
@@ -65,7 +65,7 @@ pub(crate) struct Transport {
     /// Set while the connection is open and sentinels watch its address.
     moved: Option<Moved>,
     /// Set while the connection is open, if it was opened by a host name.
-    name_watch: Option<NameWatch>,
+    name_moves: Option<NameMoves>,
     /// The checks whether a silent node still answers, the oldest first. Each ends when the node answers on its connection, or
     /// when that connection fails.
     probes: VecDeque<BoxFuture<'static, io::Result<()>>>,
@@ -137,7 +137,7 @@ impl Transport {
             rotation: Rotation::default(),
             state: SocketState::Down,
             moved: None,
-            name_watch: None,
+            name_moves: None,
             probes: VecDeque::new(),
             provider: None,
             renewing: None,
@@ -184,12 +184,12 @@ impl Transport {
             };
             let began = runtime.now();
             let connecting = target.connect_watched(&runtime, &history, &on_step);
-            let (opened, moved) = connecting.await?;
+            let (opened, moved, name_moves) = connecting.await?;
             if let Some(after) = login.as_mut().and_then(|it| it.renew_after.as_mut()) {
                 // the credentials have aged meanwhile
                 *after = after.saturating_sub(runtime.now().saturating_duration_since(began));
             }
-            Ok((opened, moved, login))
+            Ok((opened, moved, name_moves, login))
         });
         self.state = SocketState::Connecting {
             attempt,
@@ -210,15 +210,7 @@ impl Transport {
             self.probes.pop_front();
         }
         self.probes.push_back(Box::pin(async move {
-            let (mut stream, _) = target.connect(&runtime).await?;
-            write_all(&mut *stream, Output::PROBE).await?;
-            let mut answer = [0; 64];
-            let read = poll_fn(|cx| stream.poll_read(cx, &mut answer)).await?;
-            // a server without room for clients would also refuse the connection that replaces the silent one
-            if read == 0 || answer.starts_with(b"-ERR max number of clients") {
-                return Err(io::ErrorKind::ConnectionRefused.into());
-            }
-            Ok(())
+            ping(target.connect(&runtime).await?.0).await
         }));
         self.is_background_polled = false;
     }
@@ -266,9 +258,9 @@ impl Transport {
         {
             match attempt.as_mut().poll(cx) {
                 Poll::Pending => self.news.timeout_reason = locked(timeout_reason).take(),
-                Poll::Ready(Ok((opened, moved, login))) => {
+                Poll::Ready(Ok((opened, moved, name_moves, login))) => {
                     self.rotation = opened.rotation;
-                    self.name_watch = opened.name_watch;
+                    self.name_moves = name_moves;
                     self.state = SocketState::Up(opened.stream);
                     if let Some(login) = login {
                         self.log_in(login);
@@ -319,8 +311,8 @@ impl Transport {
             // the new timer must be polled once
             cx.waker().wake_by_ref();
         }
-        while let Some(watch) = &mut self.name_watch
-            && let Poll::Ready(Some(reason)) = watch.poll_next_unpin(cx)
+        while let Some(moves) = &mut self.name_moves
+            && let Poll::Ready(Some(reason)) = moves.poll_next_unpin(cx)
         {
             self.news.name_moved = Some(reason);
         }
@@ -456,7 +448,7 @@ impl Transport {
     fn close_sockets(&mut self) {
         self.state = SocketState::Down;
         self.moved = None;
-        self.name_watch = None;
+        self.name_moves = None;
         self.probes.clear();
         self.renewing = None;
         self.broken = None;

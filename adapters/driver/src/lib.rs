@@ -33,6 +33,7 @@ mod job;
 mod lock_state;
 mod log;
 mod mailbox;
+mod name_watch;
 mod node_url;
 mod nodes;
 mod request;

@@ -23,6 +23,7 @@ use quorlock_core::{Credentials, Endpoint};
 
 use crate::address::{Address, Lookups, OnStep, Opened, Rotation, connect};
 use crate::log;
+use crate::name_watch::{NameMoves, watch_name};
 use crate::runtime::{Alarm, Runtime, Stream, within, write_all};
 use crate::tls::Tls;
 use crate::watched::locked;
@@ -142,18 +143,18 @@ impl Target {
     ) -> io::Result<(Box<dyn Stream>, Option<Address>)> {
         let history = AttemptHistory::default();
         let connecting = self.connect_watched(runtime, &history, &|_| ());
-        let (opened, moved) = connecting.await?;
+        let (opened, moved, _) = connecting.await?;
         Ok((opened.stream, moved.map(|(primary, _)| primary)))
     }
 
-    /// Like [`connect`](Self::connect), but reports each step. With the address from the sentinels, it returns a watch that says
-    /// when the node moves.
+    /// Like [`connect`](Self::connect), but reports each step. It also returns the watches that say when the node moves: that of
+    /// the sentinels, and that of the host name.
     pub(crate) async fn connect_watched(
         &self,
         runtime: &Arc<dyn Runtime>,
         history: &AttemptHistory,
         on_step: OnStep<'_>,
-    ) -> io::Result<(Opened, Option<Moved>)> {
+    ) -> io::Result<(Opened, Option<Moved>, Option<NameMoves>)> {
         let lookups = &history.lookups;
         let sentinels = match self {
             Self::Fixed(at) => {
@@ -162,7 +163,9 @@ impl Target {
                 } else {
                     CHANGE_URL
                 };
-                return Ok((connect(runtime, lookups, at, advice, on_step).await?, None));
+                let opened = connect(runtime, lookups, at, advice, on_step).await?;
+                let name_moves = watch_name(runtime, lookups, at, opened.peer);
+                return Ok((opened, None, name_moves));
             }
             Self::Watched(sentinels) => sentinels,
         };
@@ -183,7 +186,8 @@ impl Target {
         };
         let opened = connected.map_err(|it| io::Error::other(explain(&it.to_string())))?;
         let moved = Box::pin(async move { watch.moved().await });
-        Ok((opened, Some((primary, moved))))
+        let name_moves = watch_name(runtime, lookups, &primary, opened.peer);
+        Ok((opened, Some((primary, moved)), name_moves))
     }
 }
 

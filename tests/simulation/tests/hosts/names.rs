@@ -5,7 +5,7 @@ use core::future::pending;
 use core::net::SocketAddr;
 use core::pin::Pin;
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -22,8 +22,8 @@ const SILENT: &str = "10.0.0.1:1";
 #[derive(Clone, Debug)]
 struct Named {
     world: Hosts,
-    /// The address of each name. A lookup of another name fails.
-    addresses: Arc<Mutex<BTreeMap<String, SocketAddr>>>,
+    /// The answers for each name, which the lookups get in turn. A lookup of another name fails.
+    addresses: Arc<Mutex<BTreeMap<String, VecDeque<SocketAddr>>>>,
     lookup_time: Duration,
 }
 
@@ -37,8 +37,13 @@ impl Named {
     }
 
     fn set(&self, name: &str, address: &str) {
+        self.set_in_turn(name, &[address]);
+    }
+
+    fn set_in_turn(&self, name: &str, answers: &[&str]) {
+        let answers = answers.iter().map(|it| it.parse().unwrap()).collect();
         let mut addresses = self.addresses.lock().unwrap();
-        addresses.insert(name.to_owned(), address.parse().unwrap());
+        addresses.insert(name.to_owned(), answers);
     }
 
     fn client(&self, names: &[&str]) -> Client {
@@ -52,8 +57,11 @@ impl Named {
 impl Runtime for Named {
     async fn resolve(&self, host: &str, _: u16) -> io::Result<Vec<SocketAddr>> {
         self.world.sleep(self.lookup_time).await;
-        let address = self.addresses.lock().unwrap().get(host).copied();
-        Ok(vec![address.ok_or(io::ErrorKind::NotFound)?])
+        let mut addresses = self.addresses.lock().unwrap();
+        let answers = addresses.get_mut(host).ok_or(io::ErrorKind::NotFound)?;
+        let address = answers[0];
+        answers.rotate_left(1);
+        Ok(vec![address])
     }
 
     async fn connect_tcp(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
@@ -135,7 +143,33 @@ fn a_client_leaves_the_server_to_which_an_old_record_has_led() {
     });
 }
 
-/// The name fails, leads to an address that does not answer, or leads to another server for 29 s at a time.
+/// The right address is silent, and four of five answers lead to an unrelated server.
+#[test]
+fn a_client_that_connects_does_not_follow_name_servers_that_disagree() {
+    let named = Named::new(1);
+    let other = "127.0.0.2:1";
+    named.set_in_turn("node", &[SILENT, other, other, other, other]);
+    named.world.clone().run(async move {
+        let client = named.client(&["node"]);
+        client.ready(4 * SECOND).await.unwrap_err();
+    });
+}
+
+/// A lookup for the new connection would outlast the lease.
+#[test]
+fn a_holder_follows_its_server_to_a_new_address_although_lookups_are_slow() {
+    let mut named = Named::new(1);
+    named.lookup_time = 4 * SECOND;
+    named.set("node", "127.0.0.1:1");
+    named.world.clone().run(async move {
+        let (client, world) = (named.client(&["node"]), &named.world);
+        let guard = client.lock("key").ttl(3 * SECOND).acquire().await.unwrap();
+        named.set("node", "127.0.0.2:1");
+        assert!(within(world, 300 * SECOND, guard.lost()).await.is_none());
+    });
+}
+
+/// The name fails. Or it leads to an address that drops all packets, to a frozen server, or to another server for 29 s at a time.
 #[test]
 fn a_holder_keeps_its_connection_while_the_name_server_is_confused() {
     let named = Named::new(2);
@@ -146,6 +180,9 @@ fn a_holder_keeps_its_connection_while_the_name_server_is_confused() {
         named.addresses.lock().unwrap().clear();
         world.sleep(120 * SECOND).await;
         named.set("node", SILENT);
+        world.sleep(120 * SECOND).await;
+        named.set("node", "127.0.0.2:2");
+        world.freeze(1, 125 * SECOND);
         world.sleep(120 * SECOND).await;
         for _ in 0..20 {
             named.set("node", "127.0.0.1:1");
