@@ -301,15 +301,15 @@ impl CoreClient {
     /// The connection is open, but the host name of its node now leads to another address. So the connection may lead to the wrong
     /// server, and the client replaces it. Events repeat the `reason`.
     ///
-    /// The client keeps the connection if it holds a lock, and another node leads to the same server. That server could not vote as the
-    /// other node until the lease is over. So call this again from time to time.
+    /// The client keeps the connection if it holds a lock and another node leads to the same server. After a move, that server could
+    /// not vote as the other node for `max_ttl`. So call this again from time to time.
     pub fn handle_name_moved(&mut self, now: Instant, conn: Conn, reason: &str) {
         self.locks.advance(now);
         let has_duplicate = |name| self.locks.cx.nodes.has_duplicate(name);
         let is_needed =
             self.name(conn.node()).is_some_and(has_duplicate) && self.locks.table.holds_lock();
         if !is_needed && self.link(conn).is_some_and(|link| link.has_connection()) {
-            self.cut(conn.node(), Problem::Disconnected(reason.into()));
+            self.replace_connection(conn.node(), reason);
         }
     }
 
@@ -798,9 +798,7 @@ impl CoreClient {
             // Another node leads to the same server, and this node may be the one with an old DNS record. The client waits until it
             // holds no lock: if this name now leads elsewhere, the server with our key can't vote for `max_ttl`.
             let why = "another node leads to the same server, so the client connects again";
-            self.cut(node, Problem::Disconnected(why.into()));
-            self.locks.handle_node(now, node, NodeState::Connecting);
-            return self.connect(node);
+            return self.replace_connection(node, why);
         }
         link.ask_for_policy(now, self.locks.cx.nodes.evicts(node));
         let nudge_at = link.nudge(now);
@@ -844,6 +842,14 @@ impl CoreClient {
         let conn = self.links.get(node.index()).and_then(|link| link.conn);
         self.outputs.extend(conn.map(Output::Disconnect));
         self.on_connection_end(node, problem);
+    }
+
+    /// Ends a working connection, and connects again without a pause. New requests wait for the new connection.
+    fn replace_connection(&mut self, node: NodeId, reason: &str) {
+        let now = self.locks.cx.now;
+        self.cut(node, Problem::Disconnected(reason.into()));
+        self.locks.handle_node(now, node, NodeState::Connecting);
+        self.connect(node);
     }
 
     /// A connection has ended. Its pending commands get no answer.

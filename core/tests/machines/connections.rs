@@ -311,9 +311,9 @@ fn a_connection_is_replaced_if_its_name_has_moved() {
     let old = wire.conn;
     wire.client.handle_name_moved(wire.now, old, "a new record");
     assert_eq!(wire.asked(), Some(Output::Disconnect(old)));
-    let problem = wire.client.problem(wire.now, node(0)).unwrap();
-    assert_eq!(problem.to_string(), "not connected: a new record");
-    wire.to(at(1_000));
+    // a single try waits for a node that is connecting
+    let problem = wire.client.problem(wire.now, node(0));
+    assert_eq!(problem, Some(Problem::Connecting));
     wire.connect();
     wire.client.handle_name_moved(wire.now, old, "too late");
     assert_eq!(wire.asked(), None);
