@@ -205,7 +205,7 @@ pub(crate) struct Lookups {
 
 struct Lookup {
     began: Instant,
-    /// Whether the result was already known when the lookup `began`.
+    /// Whether [`keep`](Lookups::keep) has stored this result.
     is_kept: bool,
     result: Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<io::Error>>>>,
 }
@@ -228,8 +228,8 @@ impl Lookups {
         Some(start)
     }
 
-    /// Waits for the open lookup of a host and port, or starts one. A result is used once. That of a slow lookup is used twice,
-    /// because a new lookup might leave each attempt too little time for the connection.
+    /// Waits for the open lookup of a host and port, or starts one. An attempt to connect uses a result once. If the lookup was
+    /// slow, the next attempt uses it too: another slow lookup might leave no time to connect.
     async fn resolve(
         &self,
         runtime: &Arc<dyn Runtime>,

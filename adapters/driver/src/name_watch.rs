@@ -5,7 +5,6 @@
 
 use core::net::SocketAddr;
 use core::time::Duration;
-use std::io;
 use std::sync::Arc;
 
 use futures_util::stream::{BoxStream, StreamExt, unfold};
@@ -74,7 +73,7 @@ impl NameWatch {
             self.misses = self.misses.saturating_add(1);
             // the client does not give up a working connection for a server that does not answer
             if self.misses >= MOVED_AFTER
-                && let Ok(Ok(())) = within(runtime, PATIENCE, self.ping_at(found.clone())).await
+                && let Ok(true) = within(runtime, PATIENCE, self.is_served(found.clone())).await
             {
                 // another lookup might be slow, or fail
                 self.lookups.keep(runtime.now(), self.name.clone(), found);
@@ -83,10 +82,14 @@ impl NameWatch {
         }
     }
 
-    async fn ping_at(&self, addresses: Vec<SocketAddr>) -> io::Result<()> {
+    /// Whether a server answers at one of these new addresses.
+    async fn is_served(&self, addresses: Vec<SocketAddr>) -> bool {
         let lookups = Lookups::default();
         lookups.keep(self.runtime.now(), self.name.clone(), addresses);
-        let opened = connect(&self.runtime, &lookups, &self.address, "", &|_| ()).await?;
-        ping(opened.stream).await
+        match connect(&self.runtime, &lookups, &self.address, "", &|_| ()).await {
+            // `connect` follows the name, which may have moved back meanwhile
+            Ok(opened) => opened.peer != Some(self.peer) && ping(opened.stream).await.is_ok(),
+            Err(_) => false,
+        }
     }
 }

@@ -26,7 +26,7 @@ pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 #[async_trait::async_trait]
 pub trait Runtime: Debug + Send + Sync + 'static {
     /// Looks up the addresses of a host, the preferred ones first. `host` may also be an IP address. If a lookup takes over a
-    /// second, the driver starts more of them beside it. It also looks up the name of each open connection every 15 s.
+    /// second, the driver starts more of them beside it. It also looks up the name of each connected node every 15 s.
     ///
     /// The default asks the system on a new thread. It uses no pool of the runtime: tokio's panics if no thread can be started.
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {

@@ -25,6 +25,8 @@ struct Named {
     /// The answers for each name, which the lookups get in turn. A lookup of another name fails.
     addresses: Arc<Mutex<BTreeMap<String, VecDeque<SocketAddr>>>>,
     lookup_time: Duration,
+    /// The address of each attempt to connect.
+    tried: Arc<Mutex<Vec<String>>>,
 }
 
 impl Named {
@@ -33,6 +35,7 @@ impl Named {
             world: Hosts::new(nodes, 0),
             addresses: Arc::default(),
             lookup_time: Duration::ZERO,
+            tried: Arc::default(),
         }
     }
 
@@ -65,6 +68,7 @@ impl Runtime for Named {
     }
 
     async fn connect_tcp(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
+        self.tried.lock().unwrap().push(address.to_string());
         if address.to_string() == SILENT {
             return pending().await;
         }
@@ -166,6 +170,28 @@ fn a_holder_follows_its_server_to_a_new_address_although_lookups_are_slow() {
         let guard = client.lock("key").ttl(3 * SECOND).acquire().await.unwrap();
         named.set("node", "127.0.0.2:1");
         assert!(within(world, 300 * SECOND, guard.lost()).await.is_none());
+        // the first connection, the `PING`, and the new connection
+        let tried = named.tried.lock().unwrap();
+        assert_eq!(*tried, ["127.0.0.1:1", "127.0.0.2:1", "127.0.0.2:1"]);
+    });
+}
+
+/// The third check finds a silent address, and the name moves back while the client tries that one.
+#[test]
+fn a_holder_keeps_its_connection_if_the_name_moves_back() {
+    let named = Named::new(1);
+    named.set("node", "127.0.0.1:1");
+    named.world.clone().run(async move {
+        let (client, world) = (named.client(&["node"]), &named.world);
+        let guard = client.lock("key").acquire().await.unwrap();
+        named.set("node", SILENT);
+        world.sleep(46 * SECOND).await;
+        named.set("node", "127.0.0.1:1");
+        world.sleep(60 * SECOND).await;
+        // the first connection, and the one on which the client has found its own server
+        let tried = named.tried.lock().unwrap();
+        assert_eq!(tried.iter().filter(|it| *it != SILENT).count(), 2);
+        assert!(guard.is_held());
     });
 }
 
