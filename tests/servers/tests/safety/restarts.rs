@@ -189,8 +189,10 @@ fn the_clock_of_a_client_jumps_over_a_quarantine() {
         let builder = builder.timing(TIMING).max_ttl(MAX_TTL);
         let second = built(builder.nodes(nodes.iter().map(Server::url)).unwrap());
         let is_young = || matches!(second.nodes()[1].problem, Some(Problem::Quarantined(_)));
+        // if a handshake spans the jump, the clocks of the nodes seem to differ, and the quarantine has that cause instead
+        let is_ready = |node: usize| second.nodes()[node].problem.is_none();
         let deadline = Instant::now() + PATIENCE;
-        while !is_young() {
+        while !(is_young() && is_ready(0) && is_ready(2)) {
             assert!(Instant::now() < deadline, "{:?}", second.nodes());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
