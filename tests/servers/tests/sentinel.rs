@@ -127,15 +127,10 @@ fn a_client_that_may_not_subscribe_follows_a_failover_soon() {
 /// `channels`: the permission of the client on the only sentinel.
 fn follows_a_slow_failover(plain: &Options, channels: &str) {
     let _turn = turn::take();
-    let [old, new] = [(); 2].map(|()| Server::start(plain));
-    let frozen = Server::start(&plain.clone().with_line("replica-priority 0"));
-    new.follow(&old);
-    frozen.follow(&old);
-    let sentinel = sentinel_of(&old, 1, plain);
+    let [old, new, frozen, sentinel] = with_two_replicas(plain);
     let mut admin = Connection::to(&sentinel);
     admin.order(&["ACL", "SETUSER", "default", channels]);
     let client = client_of(&format!("redis+sentinel://{}/orders", sentinel.address()));
-    wait_for_two_replicas(&mut admin);
     assert!(locks_on(&client, &old));
     frozen.pause();
     fail_over(&mut admin, &new);
@@ -147,12 +142,20 @@ fn follows_a_slow_failover(plain: &Options, channels: &str) {
     frozen.resume();
 }
 
-fn wait_for_two_replicas(sentinel: &mut Connection) {
+/// A primary, the replica that a failover promotes, another replica, and a sentinel that knows them all.
+fn with_two_replicas(plain: &Options) -> [Server; 4] {
+    let [old, new] = [(); 2].map(|()| Server::start(plain));
+    let other = Server::start(&plain.clone().with_line("replica-priority 0"));
+    new.follow(&old);
+    other.follow(&old);
+    let sentinel = sentinel_of(&old, 1, plain);
+    let mut admin = Connection::to(&sentinel);
     wait_until("the sentinel knows both replicas", || {
-        let replicas = sentinel.call(&["SENTINEL", "REPLICAS", "orders"]);
+        let replicas = admin.call(&["SENTINEL", "REPLICAS", "orders"]);
         let replicas = String::from_utf8_lossy(replicas.bytes()).into_owned();
         replicas.matches("\r\nok\r\n").count() == 2
     });
+    [old, new, other, sentinel]
 }
 
 /// Starts a failover, and waits until the sentinel names the `new` primary.
@@ -169,13 +172,8 @@ fn fail_over(sentinel: &mut Connection, new: &Server) {
 fn a_holder_keeps_its_lock_during_an_upgrade(plain: &Options) {
     const LEASE: Duration = Duration::from_secs(25);
     let _turn = turn::take();
-    let [old, new] = [(); 2].map(|()| Server::start(plain));
-    let other = Server::start(&plain.clone().with_line("replica-priority 0"));
-    new.follow(&old);
-    other.follow(&old);
-    let sentinel = sentinel_of(&old, 1, plain);
+    let [old, new, other, sentinel] = with_two_replicas(plain);
     let mut admin = Connection::to(&sentinel);
-    wait_for_two_replicas(&mut admin);
     let url = format!("redis+sentinel://{}/orders", sentinel.address());
     let builder = quorlock_smol::builder().restart_check(RestartCheck::Off);
     let builder = builder.max_ttl(Ttl::new(LEASE).unwrap());
