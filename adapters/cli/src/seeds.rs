@@ -123,14 +123,14 @@ impl SeedCheck {
 
 /// The seeds for [`check`], with their secrets. Empty if there is nothing to compare.
 pub(crate) fn to_check(args: &NodeArgs, secrets: &Secrets, urls: &[NodeUrl]) -> Vec<NodeUrl> {
+    if !args.cluster || urls.len() < 2 {
+        return Vec::new();
+    }
     let seeds: Vec<_> = urls.iter().map(|it| secrets.add_to(it.clone())).collect();
     // If only some URLs have TLS, the client will refuse them. One is mistyped, so do not send the password without TLS.
     let with_tls = seeds.iter().filter(|it| it.config().tls).count();
     let is_mixed = 0 < with_tls && with_tls < seeds.len();
-    if !args.cluster || seeds.len() < 2 || is_mixed {
-        return Vec::new();
-    }
-    seeds
+    if is_mixed { Vec::new() } else { seeds }
 }
 
 /// Asks all seeds for their maps of slots. Each seed has `limit` to answer. If the first answer arrives after a time T, the
