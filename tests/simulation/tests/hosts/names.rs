@@ -221,7 +221,7 @@ fn a_holder_keeps_its_connection_while_the_name_server_is_confused() {
 }
 
 /// The name `a` leads to the server of `b` when the client connects. If `a` moved to its own server, the server with the key could
-/// not vote as `b` until the lease is over.
+/// not vote as `b` for `max_ttl`, and the lease would end meanwhile.
 #[test]
 fn a_holder_stays_with_the_server_of_another_node_until_it_releases() {
     let named = Named::new(3);
