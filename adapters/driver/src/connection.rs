@@ -12,12 +12,11 @@ use std::time::Instant;
 
 use bytes::{Buf, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
-use futures_util::stream::StreamExt;
+use futures_util::stream::{BoxStream, SelectAll, StreamExt, unfold};
 use quorlock_core::{Backoff, Conn, CoreClient, Credentials};
 
 use crate::address::{Opened, Rotation, ping};
 use crate::log;
-use crate::name_watch::NameMoves;
 use crate::runtime::{Runtime, Stream, within};
 use crate::target::{AttemptHistory, Moved, Target};
 use crate::watched::locked;
@@ -50,8 +49,19 @@ const LOGIN_PATIENCE: Duration = Duration::from_secs(10);
 /// No timer is set further ahead than this.
 const LONGEST_TIMER: Duration = Duration::from_hours(24 * 365);
 
-/// A new connection, the watches on its address, and its credentials if there is a [`Provider`].
-type Connected = (Opened, Option<Moved>, Option<NameMoves>, Option<Login>);
+/// A new connection, the watches on it, and its credentials if there is a [`Provider`].
+type Connected = (Opened, Option<Moved>, Updates, Option<Credentials>);
+
+/// The sources of [`Update`]s. Their timers are polled only when they fire, and not each time that a reply wakes the task.
+type Updates = SelectAll<BoxStream<'static, Update>>;
+
+/// A change that concerns an open connection.
+enum Update {
+    /// New credentials, before those of the connection expire.
+    Credentials(Credentials),
+    /// The host name leads to another address.
+    NameMoved(String),
+}
 
 pub(crate) struct Transport {
     /// The core's name for the current connection; `None` if there is none.
@@ -64,15 +74,11 @@ pub(crate) struct Transport {
     state: SocketState,
     /// Set while the connection is open and sentinels watch its address.
     moved: Option<Moved>,
-    /// Set while the connection is open, if it was opened by a host name.
-    name_moves: Option<NameMoves>,
+    /// Empty unless the connection is open.
+    updates: Updates,
     /// The checks whether a silent node still answers, the oldest first. Each ends when the node answers on its connection, or
     /// when that connection fails.
     probes: VecDeque<BoxFuture<'static, io::Result<()>>>,
-    /// The function that returns new credentials, and the runtime for the timer of their renewal.
-    provider: Option<(Provider, Arc<dyn Runtime>)>,
-    /// Ready with new credentials, before those of the connection expire.
-    renewing: Option<BoxFuture<'static, Login>>,
     /// Whether the futures above were polled since the task was woken.
     is_background_polled: bool,
     /// Bytes that were read, for the core.
@@ -137,10 +143,8 @@ impl Transport {
             rotation: Rotation::default(),
             state: SocketState::Down,
             moved: None,
-            name_moves: None,
+            updates: Updates::new(),
             probes: VecDeque::new(),
-            provider: None,
-            renewing: None,
             is_background_polled: true,
             input: BytesMut::new(),
             output: BytesMut::new(),
@@ -167,7 +171,6 @@ impl Transport {
     ) {
         self.disconnect();
         self.conn = Some(conn);
-        self.provider = provider.map(|it| (it.clone(), Arc::clone(runtime)));
         let provider = provider.cloned();
         let runtime = Arc::clone(runtime);
         let (target, history) = (self.target.clone(), self.history.clone());
@@ -175,7 +178,7 @@ impl Transport {
         let shared = Arc::clone(&timeout_reason);
         let on_step = move |reason: &str| *locked(&shared) = Some(reason.to_owned());
         let attempt = Box::pin(async move {
-            let mut login = match provider {
+            let login = match &provider {
                 Some(provider) => {
                     on_step("no credentials: the function did not return them in time");
                     Some(provider.login().await?)
@@ -185,11 +188,15 @@ impl Transport {
             let began = runtime.now();
             let connecting = target.connect_watched(&runtime, &history, &on_step);
             let (opened, moved, name_moves) = connecting.await?;
-            if let Some(after) = login.as_mut().and_then(|it| it.renew_after.as_mut()) {
+            let mut updates = Updates::new();
+            updates.extend(name_moves.map(|it| it.map(Update::NameMoved).boxed()));
+            let renew_after = login.as_ref().and_then(|it| it.renew_after);
+            if let Some((provider, after)) = provider.zip(renew_after) {
                 // the credentials have aged meanwhile
-                *after = after.saturating_sub(runtime.now().saturating_duration_since(began));
+                let age = runtime.now().saturating_duration_since(began);
+                updates.push(provider.renewals(runtime, after.saturating_sub(age)));
             }
-            Ok((opened, moved, name_moves, login))
+            Ok((opened, moved, updates, login.map(|it| it.credentials)))
         });
         self.state = SocketState::Connecting {
             attempt,
@@ -258,13 +265,11 @@ impl Transport {
         {
             match attempt.as_mut().poll(cx) {
                 Poll::Pending => self.news.timeout_reason = locked(timeout_reason).take(),
-                Poll::Ready(Ok((opened, moved, name_moves, login))) => {
+                Poll::Ready(Ok((opened, moved, updates, credentials))) => {
                     self.rotation = opened.rotation;
-                    self.name_moves = name_moves;
+                    self.updates = updates;
                     self.state = SocketState::Up(opened.stream);
-                    if let Some(login) = login {
-                        self.log_in(login);
-                    }
+                    self.news.credentials = credentials;
                     self.news.primary = moved.as_ref().map(|(at, _)| format!("primary {at}"));
                     self.moved = moved;
                     self.is_background_polled = false;
@@ -282,13 +287,6 @@ impl Transport {
         self.poll_background(cx);
     }
 
-    /// Passes the credentials to the core, and schedules their renewal.
-    fn log_in(&mut self, login: Login) {
-        let renewal = self.provider.clone().zip(login.renew_after);
-        self.renewing = renewal.map(|((it, runtime), after)| it.renew(runtime, after).boxed());
-        self.news.credentials = Some(login.credentials);
-    }
-
     /// Polls the probes, the credentials and the watches on the address.
     fn poll_background(&mut self, cx: &mut Context<'_>) {
         if self.is_background_polled {
@@ -304,17 +302,13 @@ impl Transport {
             // the answer to another probe would restart the time after which the core closes the silent connection
             self.probes.clear();
         }
-        if let Some(renewing) = &mut self.renewing
-            && let Poll::Ready(login) = renewing.as_mut().poll(cx)
+        while !self.updates.is_empty()
+            && let Poll::Ready(Some(update)) = self.updates.poll_next_unpin(cx)
         {
-            self.log_in(login);
-            // the new timer must be polled once
-            cx.waker().wake_by_ref();
-        }
-        while let Some(moves) = &mut self.name_moves
-            && let Poll::Ready(Some(reason)) = moves.poll_next_unpin(cx)
-        {
-            self.news.name_moved = Some(reason);
+            match update {
+                Update::Credentials(new) => self.news.credentials = Some(new),
+                Update::NameMoved(reason) => self.news.name_moved = Some(reason),
+            }
         }
         if let Some((_, moved)) = &mut self.moved
             && let Poll::Ready(error) = moved.as_mut().poll(cx)
@@ -448,9 +442,8 @@ impl Transport {
     fn close_sockets(&mut self) {
         self.state = SocketState::Down;
         self.moved = None;
-        self.name_moves = None;
+        self.updates.clear();
         self.probes.clear();
-        self.renewing = None;
         self.broken = None;
         self.is_drained = true;
         self.flood = Flood::default();
@@ -501,12 +494,22 @@ impl Provider {
         login.map_err(|error| io::Error::new(error.kind(), format!("no credentials: {error}")))
     }
 
+    /// Renews the credentials `after` this time, and then whenever they are due. It ends with credentials that do not expire.
+    fn renewals(self, runtime: Arc<dyn Runtime>, after: Duration) -> BoxStream<'static, Update> {
+        let next = async |(provider, runtime, after): (Self, Arc<dyn Runtime>, Option<_>)| {
+            let login = provider.renew(&*runtime, after?).await;
+            let update = Update::Credentials(login.credentials);
+            Some((update, (provider, runtime, login.renew_after)))
+        };
+        unfold((self, runtime, Some(after)), next).boxed()
+    }
+
     /// Asks for new credentials `after` this time, and tries again until it has them. The connection keeps the old ones meanwhile.
-    async fn renew(self, runtime: Arc<dyn Runtime>, after: Duration) -> Login {
+    async fn renew(&self, runtime: &dyn Runtime, after: Duration) -> Login {
         let (mut pause, mut failures) = (after.clamp(LOGIN_PAUSE.first, LONGEST_TIMER), 0_u32);
         loop {
             runtime.timer(runtime.now() + pause).await;
-            let answer = within(&*runtime, LOGIN_PATIENCE, self.login()).await;
+            let answer = within(runtime, LOGIN_PATIENCE, self.login()).await;
             match answer.flatten() {
                 Ok(login) => return login,
                 Err(error) if failures == 0 => log::login_failed(&error),
