@@ -1,6 +1,6 @@
 //! Nodes in the memory of this process, on the client's own thread: each run takes the same steps.
 
-use core::net::{IpAddr, SocketAddr};
+use core::net::{Ipv4Addr, SocketAddr};
 use core::pin::Pin;
 use core::task::{Context, Poll};
 use std::io;
@@ -28,11 +28,10 @@ impl InMemory {
         }
     }
 
+    /// The URLs have a host name, as those of most users do. So the counts include the client's watch on each name.
     pub(crate) fn urls(&self) -> Vec<String> {
         let ports = 1..=self.nodes.len();
-        ports
-            .map(|port| format!("redis://127.0.0.1:{port}"))
-            .collect()
+        ports.map(|port| format!("redis://node:{port}")).collect()
     }
 }
 
@@ -42,9 +41,8 @@ fn now() -> ServerTime {
 
 #[async_trait::async_trait]
 impl Runtime for InMemory {
-    async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        let host: IpAddr = host.parse().map_err(io::Error::other)?;
-        Ok(vec![SocketAddr::new(host, port)])
+    async fn resolve(&self, _: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        Ok(vec![(Ipv4Addr::LOCALHOST, port).into()])
     }
 
     async fn connect_tcp(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
