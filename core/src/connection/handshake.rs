@@ -29,7 +29,7 @@ use crate::wire::key_names::COUNTERS;
 use crate::wire::replication::Replication;
 use crate::wire::reply::{integer, read_time};
 use crate::wire::script;
-use crate::wire::server_error::{ErrorKind, ServerError, printable};
+use crate::wire::server_error::{ErrorKind, NO_LUA, ServerError, printable};
 
 /// A command of the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub(crate) enum HandshakeStep {
     InfoServer,
     TryKill,
     KillOld,
-    /// Its answer does not matter: `CLIENT SETNAME`, `SCRIPT LOAD`.
+    /// The client can do without it: `CLIENT SETNAME`, `SCRIPT LOAD`.
     Optional,
     TryZadd,
     Replicas,
@@ -207,6 +207,10 @@ impl Handshake {
                 if matches!(error.code(), "MISCONF" | "NOREPLICAS" | "OOM") =>
             {
                 self.info.can_raise_scores = true;
+            }
+            // only `SCRIPT LOAD` shows this, because such a server answers `EVALSHA` like any other
+            (_, Some(error)) if error.message().contains(NO_LUA) => {
+                self.info.cannot_run_scripts = Some(error);
             }
             // `NOSCRIPT` is the expected reply; a permanent error means that the server refuses scripts
             (HandshakeStep::Scripts, Some(error)) if error.kind() == ErrorKind::Permanent => {

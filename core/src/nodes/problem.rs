@@ -7,7 +7,7 @@ use core::time::Duration;
 use super::id::MAX_NODES;
 use super::quarantine::{ARMED_KEY, Quarantine};
 use crate::time::{Instant, Ttl};
-use crate::wire::server_error::{ErrorKind, ServerError};
+use crate::wire::server_error::{ErrorKind, NO_LUA, ServerError};
 
 /// Why a node has not granted a lock, or is not used.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -190,6 +190,9 @@ impl fmt::Display for Problem {
                 f,
                 "this user may not use the database ({words}): name another database in the URL"
             ),
+            Self::NeedsScripts(words) if words.contains(NO_LUA) => {
+                write!(f, "it can't run scripts ({words}): load the module lua")
+            }
             Self::NeedsScripts(words) => {
                 write!(
                     f,

@@ -53,7 +53,7 @@ pub struct ClockSample {
 pub struct ServerInfo {
     /// The error of the server, if this user may not raise the counters of fencing tokens.
     pub cannot_count: Option<ServerError>,
-    /// The error of the server, if this user may not run scripts. Then the node can't be used.
+    /// The error of the server, if it runs no scripts for this user. Then the node can't be used.
     pub cannot_run_scripts: Option<ServerError>,
     /// The error of the server, if [`Replication`](crate::Replication) is on and this user can't wait for replicas.
     pub cannot_wait: Option<ServerError>,

@@ -60,8 +60,11 @@ const CODES: [(&str, ErrorKind); 19] = [
     ("DENIED", ErrorKind::Permanent),
 ];
 
+/// The error of a Valkey without Lua, which is a module from version 9.1 on.
+pub(crate) const NO_LUA: &str = "Could not find scripting engine";
+
 /// Errors without a code word of their own, after `ERR`.
-const TEXTS: [(&str, ErrorKind); 12] = [
+const TEXTS: [(&str, ErrorKind); 13] = [
     // a node of a cluster adds `+ cluster connections reached`
     ("max number of clients", ErrorKind::Transient),
     ("script killed by user", ErrorKind::Transient),
@@ -72,6 +75,7 @@ const TEXTS: [(&str, ErrorKind); 12] = [
     ),
     ("appendonly is disabled", ErrorKind::Permanent),
     ("unknown command", ErrorKind::Permanent),
+    (NO_LUA, ErrorKind::Permanent),
     // inside a script
     ("unknown redis command", ErrorKind::Permanent),
     ("acl failure in script", ErrorKind::Permanent),
@@ -174,6 +178,7 @@ impl fmt::Display for ServerError {
             "ERR" if self.message.contains("user executing the script can't") => {
                 " (ACL LOG on the server names the permission that the user lacks)"
             }
+            "ERR" if self.message.contains(NO_LUA) => " (load the module lua on the server)",
             "MOVED" => " (the node belongs to a Redis Cluster: give the client the cluster)",
             "NOAUTH" => " (give the client a password)",
             // servers do not say which key they mean

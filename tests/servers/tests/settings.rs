@@ -16,8 +16,8 @@ use std::time::Instant;
 
 use futures_lite::future::block_on;
 use quorlock_driver::{
-    Builder, Credentials, Guard, Limits, Login, RestartCheck, Runtime, Stream, Task, Timer, Timing,
-    Tls, Ttl, Warning,
+    AcquireError, Builder, Credentials, Guard, Limits, Login, RestartCheck, Runtime, Stream, Task,
+    Timer, Timing, Tls, Ttl, Warning,
 };
 use quorlock_tests::certificates::{Certificates, Flaw};
 use quorlock_tests::conformance::{wait_for_releases, wait_until};
@@ -195,6 +195,30 @@ fn a_user_may_be_limited_to_its_database() {
     let client = builder().nodes([without]).unwrap().build().unwrap();
     let error = block_on(client.lock("key").acquire_within(PATIENCE)).unwrap_err();
     assert!(error.to_string().contains("another database"), "{error}");
+}
+
+/// Such a server accepts `SET`, and answers `EVALSHA` with `NOSCRIPT` like any other. But it can't renew a lock or mark a job.
+#[test]
+fn a_server_without_lua_grants_no_lock() {
+    let program = match Make::Valkey9.program() {
+        Ok(program) => program,
+        Err(reason) => return println!("LEFT OUT, there is no Valkey 9 here: {reason}"),
+    };
+    let options = Options::new().with_binary(program);
+    let server = Server::start(&options.with_line("enable-module-command yes"));
+    let new_client = || builder().nodes([server.url()]).unwrap().build().unwrap();
+    let connected = new_client();
+    let guard = block_on(connected.lock("first").acquire_within(PATIENCE)).unwrap();
+    let unloaded = Connection::to(&server).call(&["MODULE", "UNLOAD", "lua"]);
+    assert_eq!(unloaded.bytes(), b"+OK\r\n");
+    // this shows the client that scripts are gone
+    block_on(guard.release());
+    for (client, key) in [(connected, "second"), (new_client(), "third")] {
+        let error = block_on(client.lock(key).acquire_within(PATIENCE)).unwrap_err();
+        assert!(matches!(error, AcquireError::Rejected { .. }), "{error}");
+        assert!(error.to_string().contains("load the module lua"), "{error}");
+    }
+    assert_eq!(keys(&server).len(), 1, "only the first lock has a key");
 }
 
 /// A server repeats the arguments of a command that it does not know.
