@@ -4,6 +4,7 @@
 //! because it waited for a message (hashicorp/consul issue 9788). Here the clock decides, and messages only move the
 //! deadline.
 
+use core::cell::Cell;
 use core::time::Duration;
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -127,6 +128,36 @@ impl DeadlineRule {
     }
 }
 
+/// Notices that this process did not run for a while, because that may be the cause of a loss.
+#[derive(Debug)]
+pub(crate) struct Stalls {
+    rule: DeadlineRule,
+    checked_at: Cell<Moment>,
+    /// The end and the length of the longest stall, until it is a lease old.
+    longest: Cell<Option<(Moment, Duration)>>,
+}
+
+impl Stalls {
+    pub(crate) const fn new(rule: DeadlineRule, now: Moment) -> Self {
+        Self {
+            rule,
+            checked_at: Cell::new(now),
+            longest: Cell::new(None),
+        }
+    }
+
+    /// Call this at least once in each [`DeadlineRule::refresh`]. A call that is late by more than the margin of the deadline shows a
+    /// stall. Returns the length of the longest recent one.
+    pub(crate) fn check(&self, now: Moment) -> Option<Duration> {
+        let due = self.checked_at.replace(now).after(self.rule.refresh());
+        let is_recent = |(end, _): &(Moment, Duration)| now.since(*end) < self.rule.ttl;
+        let new = Some((now, now.since(due))).filter(|(_, late)| *late > self.rule.margin());
+        let stalls = self.longest.get().filter(is_recent).into_iter().chain(new);
+        self.longest.set(stalls.max_by_key(|(_, length)| *length));
+        self.longest.get().map(|(_, length)| length)
+    }
+}
+
 /// Waits for files, but not beyond a moment of the shared clock.
 #[derive(Debug)]
 pub(crate) struct DeadlinePoll {
@@ -210,6 +241,22 @@ mod tests {
         let deadline = rule.held(began.after(ms(ttl).saturating_sub(allowance)));
         let after = |moment: Moment| moment.since(began).as_millis();
         (after(deadline.terminate), after(deadline.kill))
+    }
+
+    #[test]
+    fn the_longest_stall_is_remembered_for_a_lease() {
+        let (ttl, kill_after) = (ms(10_000), ms(0));
+        let mut now = Moment::now();
+        let stalls = Stalls::new(DeadlineRule { ttl, kill_after }, now);
+        let mut check_late_by = |late: u64| {
+            now = now.after(ms(250 + late));
+            stalls.check(now)
+        };
+        assert_eq!(check_late_by(500), None);
+        assert_eq!(check_late_by(2_000), Some(ms(2_000)));
+        assert_eq!(check_late_by(750), Some(ms(2_000)));
+        assert!((0..35).all(|_| check_late_by(0) == Some(ms(2_000))));
+        assert_eq!(check_late_by(0), None);
     }
 
     #[test]

@@ -22,7 +22,7 @@ use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetpgrp, tcsetattr,
 use tokio::net::UnixStream;
 
 use crate::args::RunArgs;
-use crate::deadline::{Deadline, DeadlineRule, Moment};
+use crate::deadline::{Deadline, DeadlineRule, Moment, Stalls};
 use crate::exit::{Exit, Failed};
 use crate::keeper::{Assignment, CommandEnded, Ending, FromKeeper, Keeper, ToKeeper, own_group};
 use crate::report::{self, Line, Report};
@@ -134,18 +134,22 @@ impl Supervisor {
         let terminal = SavedTerminal::read();
         self.keeper.tell(&ToKeeper::Start(assignment)).await;
         let (kill, has_killed) = (self.keeper.killer(), Cell::new(false));
+        let stalls = Stalls::new(rule, now);
         // `follow` blocks if the keeper does not run and its socket is full, so `kill_if_late` is a separate future
         let ended = tokio::select! {
             biased;
             ended = self.follow(args, guard, report, (rule, told), &has_killed) => ended,
-            never = kill_if_late(guard, rule, kill, &has_killed) => never,
+            never = kill_if_late(guard, rule, kill, &has_killed, &stalls) => never,
         };
         let has_exited = matches!(&ended, Ok(Ended::Held(status)) if status.code().is_some());
         if let Some(terminal) = terminal.filter(|_| !has_exited) {
             // this fails if the terminal has hung up
             let _ = terminal.restore();
         }
-        ended
+        match (ended, stalls.check(Moment::now())) {
+            (Ok(Ended::Lost(lost)), Some(stall)) => Ok(Ended::Lost(report::stalled(lost, stall))),
+            (ended, _) => ended,
+        }
     }
 
     /// Tells the keeper of renewals, signals and a loss, until it reports the end. `told` is the deadline that it knows.
@@ -273,16 +277,18 @@ impl SavedTerminal {
     }
 }
 
-/// Calls `kill` if the keeper has not reported the end of the command soon after the time for `SIGKILL`.
+/// Calls `kill` if the keeper has not reported the end of the command soon after the time for `SIGKILL`. Also checks for `stalls`.
 async fn kill_if_late(
     guard: &MultiGuard,
     rule: DeadlineRule,
     kill: impl Fn(),
     has_killed: &Cell<bool>,
+    stalls: &Stalls,
 ) -> ! {
     let mut lost_at = None;
     loop {
         let now = Moment::now();
+        stalls.check(now);
         let until = now.at(guard.valid_until());
         lost_at = lost_at.or((!guard.is_held()).then_some(now));
         let due = lost_at.map_or(rule.held(until), |at| rule.lost(at, until));
@@ -298,6 +304,7 @@ async fn kill_if_late(
     // a process may have just started another one
     loop {
         kill();
+        stalls.check(Moment::now());
         tokio::time::sleep(KEEPER_IS_LATE).await;
     }
 }

@@ -108,6 +108,28 @@ fn dead_before_the_end_of_validity_when_all_nodes_are_stopped() {
     }
 }
 
+/// A container with a CPU limit stalls `quorlock` in the same way.
+#[test]
+fn the_report_of_a_loss_says_whether_quorlock_has_stalled() {
+    let _turn = turn::take();
+    turn::at_once([0, 1_000], |stall_ms| {
+        let (fleet, marks) = (Fleet::start(1), Marks::new());
+        let (running, pid) = start(&fleet, &marks, "4s", "0s", STUBBORN);
+        fleet[0].pause();
+        running.signal(Signal::STOP);
+        thread::sleep(Duration::from_millis(stall_ms));
+        running.signal(Signal::CONT);
+        wait_for_death(pid);
+        let lost = finish_after_resume(running, &fleet).event("lost");
+        let is_right = match lost["stalled_ms"].as_f64() {
+            // `quorlock` looks at the clock every 200 ms
+            Some(said) => stall_ms > 0 && (790.0..1_500.0).contains(&said),
+            None => stall_ms == 0,
+        };
+        assert!(is_right, "after a stall of {stall_ms} ms: {lost}");
+    });
+}
+
 /// `SIGCONT` does not continue a process that a debugger holds.
 #[cfg(target_os = "linux")]
 #[test]
