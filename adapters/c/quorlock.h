@@ -2,8 +2,14 @@
  *
  * The caller reads and writes the sockets, and passes the time to each call. Two threads must not use a client at the
  * same time. `now` and `at` are in nanoseconds, and arguments that end in `_ms` are in milliseconds. Use one clock that is never
- * set and goes on while the machine is suspended, such as CLOCK_BOOTTIME. A pointer may be NULL only where this file says
- * so, or if its length is 0. The client keeps no pointer after a call. An id of a lock or a connection may be 0.
+ * set and goes on while the machine is suspended, such as CLOCK_BOOTTIME. `now` must not go back between two calls, so
+ * read it after you have locked your mutex. If it goes back by more than 100 ms, the client loses all its locks.
+ *
+ * A pointer may be NULL only where this file says so, or if its length is 0. The client keeps no pointer after a call. An id of a
+ * lock or a connection may be 0.
+ *
+ * The client uses database 0, a majority as its quorum, the restart check `uptime`, a longest lease of 10 s, and fencing tokens.
+ * It joins no fair queue. All other clients of the same keys must use these settings too. They are the defaults of quorlock.
  *
  * Create the client after fork(). A child must not use the client of its parent: both could hold the same lock.
  *
@@ -116,7 +122,9 @@ void quorlock_close(struct quorlock *client, uint64_t now, uint64_t within_ms);
  * socket is full, or a negative number if it has failed. quorlock_write returns that negative number, or 0. After a full
  * socket, call quorlock_writable when it has room again. After a failure, call quorlock_disconnected, but only when
  * quorlock_write has returned: `sink` must not call any function of this client. It must not throw an exception or call
- * longjmp. `context` may be NULL. */
+ * longjmp. `context` may be NULL.
+ * `bytes` is valid only until `sink` returns. The next call begins with the bytes that were not written, but they may be at another
+ * address, and more may follow. So with OpenSSL, set SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER. */
 ptrdiff_t quorlock_write(struct quorlock *client, uint64_t conn,
                          ptrdiff_t (*sink)(void *context, const uint8_t *bytes, size_t len), void *context);
 
