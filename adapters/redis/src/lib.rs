@@ -99,7 +99,7 @@ use quorlock_resp::encode::{self, Protocol};
 use quorlock_resp::{DecodeLimits, Decoder, Frame};
 pub use quorlock_tokio::*;
 use redis::aio::ConnectionLike;
-use redis::{Cmd, InfoDict, RedisError, RedisResult, from_redis_value};
+use redis::{Cmd, RedisError, RedisResult};
 use tokio::runtime::Handle;
 use tokio::task;
 
@@ -366,7 +366,8 @@ impl<C: Connection> Commands<C> {
             if let Some(first) = client_id {
                 check_client_id(&first, values.next_back().as_ref())?;
             }
-            let info = read_info(values.next_back().unwrap_or(redis::Value::Nil));
+            let info = values.next_back().unwrap_or(redis::Value::Nil);
+            let info = info.extract_error();
             check_run_id(&run_id, &info)?;
             if run_id.get().is_none() {
                 check_uptime(&mut locked(&uptime), &info, asked)?;
@@ -511,27 +512,29 @@ fn words(command: &Frame) -> Vec<&[u8]> {
     words.filter_map(|word| word.as_bytes()).collect()
 }
 
-/// Reads the answer to `INFO server`.
-fn read_info(info: redis::Value) -> RedisResult<Option<InfoDict>> {
-    // the answer has paths, which need not be UTF-8
-    let info = if let redis::Value::BulkString(text) = &info {
-        redis::Value::SimpleString(String::from_utf8_lossy(text).into_owned())
-    } else {
-        info
+/// The rest of the line that begins with `name`, in an answer to `INFO server`. Other lines have paths, which need not be UTF-8.
+fn field<'a>(info: &'a RedisResult<redis::Value>, name: &str) -> Option<&'a str> {
+    let text = match info {
+        Ok(redis::Value::BulkString(text)) => text,
+        Ok(redis::Value::VerbatimString { text, .. } | redis::Value::SimpleString(text)) => {
+            text.as_bytes()
+        }
+        _ => return None,
     };
-    Ok(from_redis_value(info.extract_error()?).ok())
+    let mut lines = text.split(|byte| *byte == b'\n');
+    let value = lines.find_map(|line| line.strip_prefix(name.as_bytes()))?;
+    str::from_utf8(value.trim_ascii_end()).ok()
 }
 
 /// Fails unless the answer to `INFO server` has the run id that the stream has seen first. Passes if it has never seen one.
-fn check_run_id(first: &OnceLock<String>, info: &RedisResult<Option<InfoDict>>) -> io::Result<()> {
+fn check_run_id(first: &OnceLock<String>, info: &RedisResult<redis::Value>) -> io::Result<()> {
     let now = match info {
-        Ok(info) => info.as_ref().and_then(|info| info.get::<String>("run_id")),
         // an error such as `BUSY` may hide a restart of the server
         Err(error) if first.get().is_some() => return Err(io::Error::other(error.clone())),
-        Err(_) => None,
+        _ => field(info, "run_id:"),
     };
     match now {
-        Some(now) if *first.get_or_init(|| now.clone()) != now => {
+        Some(now) if first.get_or_init(|| now.to_owned()) != now => {
             Err(io::Error::other("the server has restarted"))
         }
         None if first.get().is_some() => {
@@ -547,12 +550,11 @@ type Uptime = (u64, Instant);
 /// Fails unless the uptime has grown with the time since the `last` answer. Passes if the stream has never seen an uptime.
 fn check_uptime(
     last: &mut Option<Uptime>,
-    info: &RedisResult<Option<InfoDict>>,
+    info: &RedisResult<redis::Value>,
     asked: Instant,
 ) -> io::Result<()> {
-    let info = info.as_ref().ok().and_then(Option::as_ref);
     // a clock that was set back can make the uptime negative
-    let now = info.and_then(|info| info.get::<i64>("uptime_in_seconds"));
+    let now = field(info, "uptime_in_seconds:").and_then(|it| it.parse::<i64>().ok());
     let now = now.map(|seconds| u64::try_from(seconds).unwrap_or(0));
     if let Some((before, heard)) = *last {
         // the clock of the server may be 1 % slower
