@@ -36,13 +36,16 @@ local publish = ARGV[9 + 2 * locks] and 'SPUBLISH' or 'PUBLISH'
 if not refusal then
   for i = 1, locks do
     local left = redis.call('PTTL', KEYS[i])
-    if released == 1 and not has_token then
+    -- Try to write a mark with one command. Two would be a transaction in the append-only file, and many servers skip that at a
+    -- restart if the default user has no permissions (redis #14541).
+    local call = released == 1 and not has_token and redis.pcall or redis.call
+    if call('SET', KEYS[i], ARGV[1], 'PX', lease).err then
       -- A full server accepts SET only after the script has written something else. DEL would not do: while the slot moves, the
       -- server refuses commands for a missing key.
       -- The lease stays as it is, because SET may still fail.
       redis.call('PEXPIRE', KEYS[i], math.max(left, 1))
+      redis.call('SET', KEYS[i], ARGV[1], 'PX', lease)
     end
-    redis.call('SET', KEYS[i], ARGV[1], 'PX', lease)
     if left > tonumber(lease) then
       redis.pcall(publish, ARGV[8 + locks + i], 'free')
     end

@@ -72,7 +72,7 @@ pub const EXTEND: Script = Script {
 
 /// Releases a lock of one owner and takes it for another one, in one step.
 pub const HANDOVER: Script = Script {
-    sha: "6fd6e95517730c1c7e5592284bcc03adf767b1f7",
+    sha: "a0075539e14014efb537491d454c1d561a0bfd97",
     text: lua!("claim.lua", "handover.lua"),
 };
 

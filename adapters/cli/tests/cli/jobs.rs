@@ -682,6 +682,23 @@ fn a_job_is_marked_on_a_server_that_is_full() {
     assert_eq!(job.code(), 0, "{}", job.stderr);
 }
 
+/// Redis 7 replays a transaction from its append-only file only if the default user may run it (redis #14541).
+#[test]
+fn a_mark_outlives_a_restart_without_the_default_user() {
+    let lines = "appendonly yes\nuser default off -@all\nuser locks on >word ~* &* +@all";
+    let server = Server::start(&Options::new().with_line(lines));
+    let urls = [format!("redis://locks:word@{}", server.address())];
+    let marks = Marks::new();
+    for file in ["first", "second"] {
+        let path = marks.path(file).display().to_string();
+        let ran = outcome(run_on(&urls, &["--every=1h", "key", "touch", &path]));
+        assert_eq!(ran.code(), 0, "{}", ran.stderr);
+        server.stop();
+        server.restart();
+    }
+    assert!(marks.path("first").exists() && !marks.path("second").exists());
+}
+
 #[test]
 fn a_host_says_that_the_job_may_be_done() {
     let _turn = turn::take();
