@@ -788,8 +788,8 @@ pub(crate) struct ReplicaArgs {
         requires = "replicas", env = "QUORLOCK_REPLICA_TIMEOUT")]
     replica_timeout: Duration,
 
-    /// The node and its replicas must have the lock on disk (WAITAOF: Redis 7.2 or Valkey, with appendonly). Valkey and Redis 7.4
-    /// need appendfsync always. On other servers, everysec works with --replica-timeout 2.5s.
+    /// The node and its replicas must have the lock on disk (WAITAOF: Redis 7.2 or Valkey, with appendonly). Use appendfsync
+    /// always. Only on Redis 7.2, everysec works too, with --replica-timeout 2.5s.
     #[arg(long, requires = "replicas", env = "QUORLOCK_REPLICA_FSYNC", value_parser = BoolishValueParser::new())]
     replica_fsync: bool,
 }

@@ -37,9 +37,9 @@ use super::reply::{AcquireReply, Answer, ExtendReply, array, integer};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Replication {
     /// The node and its replicas must have each grant on disk. This uses `WAITAOF`, of Redis 7.2 and Valkey, and needs
-    /// `appendonly yes`. It costs a second round trip. With `appendfsync everysec`, it also costs a second or more: use a
-    /// `timeout` of 2.5 s, and a lease of at least 10 s. With `appendfsync no`, the node grants no lock. Valkey and Redis 7.4
-    /// need `appendfsync always`: with `everysec`, they may answer before the write is on disk.
+    /// `appendonly yes`. It costs a second round trip. Use `appendfsync always`: with `everysec`, Valkey and Redis from 7.4 on
+    /// may answer before the write is on disk. On Redis 7.2, `everysec` costs a second or more: use a `timeout` of 2.5 s, and a
+    /// lease of at least 10 s. With `appendfsync no`, the node grants no lock.
     pub fsync: bool,
     /// The number of replicas, at least 1.
     pub replicas: u8,
