@@ -4,7 +4,7 @@
 //! because it waited for a message (hashicorp/consul issue 9788). Here the clock decides, and messages only move the
 //! deadline.
 
-use core::cell::Cell;
+use core::cell::{Cell, RefCell};
 use core::time::Duration;
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -133,8 +133,8 @@ impl DeadlineRule {
 pub(crate) struct Stalls {
     rule: DeadlineRule,
     checked_at: Cell<Moment>,
-    /// The end and the length of the longest stall, until it is a lease old.
-    longest: Cell<Option<(Moment, Duration)>>,
+    /// The end and the length of each stall, until it is a lease old.
+    recent: RefCell<Vec<(Moment, Duration)>>,
 }
 
 impl Stalls {
@@ -142,19 +142,22 @@ impl Stalls {
         Self {
             rule,
             checked_at: Cell::new(now),
-            longest: Cell::new(None),
+            recent: RefCell::new(Vec::new()),
         }
     }
 
     /// Call this at least once in each [`DeadlineRule::refresh`]. A call that is late by more than the margin of the deadline shows a
-    /// stall. Returns the length of the longest recent one.
-    pub(crate) fn check(&self, now: Moment) -> Option<Duration> {
-        let due = self.checked_at.replace(now).after(self.rule.refresh());
-        let is_recent = |(end, _): &(Moment, Duration)| now.since(*end) < self.rule.ttl;
-        let new = Some((now, now.since(due))).filter(|(_, late)| *late > self.rule.margin());
-        let stalls = self.longest.get().filter(is_recent).into_iter().chain(new);
-        self.longest.set(stalls.max_by_key(|(_, length)| *length));
-        self.longest.get().map(|(_, length)| length)
+    /// stall.
+    pub(crate) fn check(&self, now: Moment) {
+        let late = now.since(self.checked_at.replace(now).after(self.rule.refresh()));
+        let mut recent = self.recent.borrow_mut();
+        recent.retain(|(end, _)| now.since(*end) < self.rule.ttl);
+        recent.extend((late > self.rule.margin()).then_some((now, late)));
+    }
+
+    /// The longest stall within one lease before the last check.
+    pub(crate) fn longest(&self) -> Option<Duration> {
+        self.recent.borrow().iter().map(|(_, length)| *length).max()
     }
 }
 
@@ -244,18 +247,20 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_stall_is_remembered_for_a_lease() {
+    fn each_stall_is_remembered_for_a_lease() {
         let (ttl, kill_after) = (ms(10_000), ms(0));
         let mut now = Moment::now();
         let stalls = Stalls::new(DeadlineRule { ttl, kill_after }, now);
         let mut check_late_by = |late: u64| {
             now = now.after(ms(250 + late));
-            stalls.check(now)
+            stalls.check(now);
+            stalls.longest()
         };
         assert_eq!(check_late_by(500), None);
         assert_eq!(check_late_by(2_000), Some(ms(2_000)));
         assert_eq!(check_late_by(750), Some(ms(2_000)));
         assert!((0..35).all(|_| check_late_by(0) == Some(ms(2_000))));
+        assert!((0..4).all(|_| check_late_by(0) == Some(ms(750))));
         assert_eq!(check_late_by(0), None);
     }
 

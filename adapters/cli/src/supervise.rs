@@ -146,7 +146,11 @@ impl Supervisor {
             // this fails if the terminal has hung up
             let _ = terminal.restore();
         }
-        match (ended, stalls.check(Moment::now())) {
+        // killing thousands of processes takes long, but is no stall
+        if !has_killed.get() {
+            stalls.check(Moment::now());
+        }
+        match (ended, stalls.longest()) {
             (Ok(Ended::Lost(lost)), Some(stall)) => Ok(Ended::Lost(report::stalled(lost, stall))),
             (ended, _) => ended,
         }
@@ -304,7 +308,6 @@ async fn kill_if_late(
     // a process may have just started another one
     loop {
         kill();
-        stalls.check(Moment::now());
         tokio::time::sleep(KEEPER_IS_LATE).await;
     }
 }
