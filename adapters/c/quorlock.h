@@ -9,7 +9,7 @@
  * lock or a connection may be 0.
  *
  * The client uses database 0, a majority as its quorum, the restart check `uptime`, a longest lease of 10 s, and fencing tokens.
- * It joins no fair queue. All other clients of the same keys must use these settings too. They are the defaults of quorlock.
+ * These are the defaults of quorlock, and all other clients of the same keys must use them too. The client joins no fair queue.
  *
  * Create the client after fork(). A child must not use the client of its parent: both could hold the same lock.
  *

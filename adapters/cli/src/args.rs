@@ -789,7 +789,7 @@ pub(crate) struct ReplicaArgs {
     replica_timeout: Duration,
 
     /// The node and its replicas must have the lock on disk (WAITAOF: Redis 7.2 or Valkey, with appendonly). Use appendfsync
-    /// always. Only on Redis 7.2, everysec works too, with --replica-timeout 2.5s.
+    /// always: everysec is safe only on Redis 7.2, and needs --replica-timeout 2.5s.
     #[arg(long, requires = "replicas", env = "QUORLOCK_REPLICA_FSYNC", value_parser = BoolishValueParser::new())]
     replica_fsync: bool,
 }

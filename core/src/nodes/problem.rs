@@ -224,7 +224,7 @@ impl fmt::Display for Problem {
             Self::TooFewReplicas { fsync: true, .. } => f.write_str(
                 "it granted, but it or its replicas did not have the lock on disk in time: check that the replicas are connected, \
                  that all servers have appendonly yes, and that none has appendfsync no or no-appendfsync-on-rewrite yes. \
-                 Use appendfsync always; everysec works only on Redis 7.2, with a timeout for replicas of 2.5 s. \
+                 Use appendfsync always: everysec is safe only on Redis 7.2, and needs a timeout for replicas of 2.5 s. \
                  Distant replicas need a longer timeout too",
             ),
             Self::TooManyPrimaries => write!(f, "the cluster has more than {MAX_NODES} primaries"),
