@@ -252,8 +252,9 @@ fn read_result(operation: Operation, reply: Value<'_>) -> Option<TimedAnswer> {
         Operation::Inspect => Answer::Inspect(Ok(stored_lock(array(reply)?)?)),
         Operation::RaiseCounter => Answer::RaiseCounter(Ok(integer(reply)? == 1)),
         Operation::Release => {
+            let known = |item| integer(item).filter(|code| release_reply(*code).is_some());
             // of several keys, one with another owner matters more than one that is gone
-            let code = integer(reply).or_else(|| array(reply)?.map(integer).min()?);
+            let code = integer(reply).or_else(|| array(reply)?.map(known).min()?);
             Answer::Release(Ok(release_reply(code?)?))
         }
         Operation::Repair => Answer::Repair(Ok(acquire_reply(code_and_value()?)?)),

@@ -292,7 +292,10 @@ fn a_reply_of_another_shape_is_refused() {
     ] {
         assert_eq!(read(Operation::Acquire, bytes), None, "{bytes}");
     }
-    assert_eq!(read(Operation::Release, "+OK\r\n"), None);
+    // the second one is the reply to an acquire
+    for bytes in ["+OK\r\n", "*3\r\n:1\r\n:0\r\n:77\r\n"] {
+        assert_eq!(read(Operation::Release, bytes), None, "{bytes}");
+    }
 }
 
 #[test]
