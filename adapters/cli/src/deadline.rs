@@ -4,7 +4,6 @@
 //! because it waited for a message (hashicorp/consul issue 9788). Here the clock decides, and messages only move the
 //! deadline.
 
-use core::cell::{Cell, RefCell};
 use core::time::Duration;
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -132,32 +131,35 @@ impl DeadlineRule {
 #[derive(Debug)]
 pub(crate) struct Stalls {
     rule: DeadlineRule,
-    checked_at: Cell<Moment>,
+    checked_at: Moment,
     /// The end and the length of each stall, until it is a lease old.
-    recent: RefCell<Vec<(Moment, Duration)>>,
+    recent: Vec<(Moment, Duration)>,
 }
 
 impl Stalls {
     pub(crate) const fn new(rule: DeadlineRule, now: Moment) -> Self {
         Self {
             rule,
-            checked_at: Cell::new(now),
-            recent: RefCell::new(Vec::new()),
+            checked_at: now,
+            recent: Vec::new(),
         }
     }
 
     /// Call this at least once in each [`DeadlineRule::refresh`]. A call that is late by more than the margin of the deadline shows a
     /// stall.
-    pub(crate) fn check(&self, now: Moment) {
-        let late = now.since(self.checked_at.replace(now).after(self.rule.refresh()));
-        let mut recent = self.recent.borrow_mut();
-        recent.retain(|(end, _)| now.since(*end) < self.rule.ttl);
-        recent.extend((late > self.rule.margin()).then_some((now, late)));
+    pub(crate) fn check(&mut self, now: Moment) {
+        let late = now.since(self.checked_at.after(self.rule.refresh()));
+        self.checked_at = now;
+        self.recent
+            .retain(|(end, _)| now.since(*end) < self.rule.ttl);
+        if late > self.rule.margin() {
+            self.recent.push((now, late));
+        }
     }
 
     /// The longest stall within one lease before the last check.
     pub(crate) fn longest(&self) -> Option<Duration> {
-        self.recent.borrow().iter().map(|(_, length)| *length).max()
+        self.recent.iter().map(|(_, length)| *length).max()
     }
 }
 
@@ -250,7 +252,7 @@ mod tests {
     fn each_stall_is_remembered_for_a_lease() {
         let (ttl, kill_after) = (ms(10_000), ms(0));
         let mut now = Moment::now();
-        let stalls = Stalls::new(DeadlineRule { ttl, kill_after }, now);
+        let mut stalls = Stalls::new(DeadlineRule { ttl, kill_after }, now);
         let mut check_late_by = |late: u64| {
             now = now.after(ms(250 + late));
             stalls.check(now);

@@ -308,7 +308,7 @@ pub(crate) fn lost(
 
 /// Adds to the report of a loss that this process did not run for `stall`.
 pub(crate) fn stalled(lost: Line, stall: Duration) -> Line {
-    let (text, ms) = (lost.text, stall.as_secs_f64() * 1e3);
+    let (text, ms) = (lost.text, millis(stall));
     let causes = "a limit on CPU or memory, a busy machine or a pause";
     let text = format!("{text}; quorlock did not run for {ms:.0} ms ({causes})");
     Line::new(text, lost.fields.with("stalled_ms", ms)).urgent_if(true)

@@ -134,12 +134,12 @@ impl Supervisor {
         let terminal = SavedTerminal::read();
         self.keeper.tell(&ToKeeper::Start(assignment)).await;
         let (kill, has_killed) = (self.keeper.killer(), Cell::new(false));
-        let stalls = Stalls::new(rule, now);
+        let mut stalls = Stalls::new(rule, now);
         // `follow` blocks if the keeper does not run and its socket is full, so `kill_if_late` is a separate future
         let ended = tokio::select! {
             biased;
             ended = self.follow(args, guard, report, (rule, told), &has_killed) => ended,
-            never = kill_if_late(guard, rule, kill, &has_killed, &stalls) => never,
+            never = kill_if_late(guard, rule, kill, &has_killed, &mut stalls) => never,
         };
         let has_exited = matches!(&ended, Ok(Ended::Held(status)) if status.code().is_some());
         if let Some(terminal) = terminal.filter(|_| !has_exited) {
@@ -287,7 +287,7 @@ async fn kill_if_late(
     rule: DeadlineRule,
     kill: impl Fn(),
     has_killed: &Cell<bool>,
-    stalls: &Stalls,
+    stalls: &mut Stalls,
 ) -> ! {
     let mut lost_at = None;
     loop {
