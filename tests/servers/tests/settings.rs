@@ -24,7 +24,7 @@ use quorlock_tests::conformance::{wait_for_releases, wait_until};
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::ports;
 use quorlock_tests::proxy::{Cut, Link, Proxy};
-use quorlock_tests::servers::{Make, Options, Server};
+use quorlock_tests::servers::{Make, Options, Protocol, Server, run_on};
 use quorlock_tokio::TokioRuntime;
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -182,43 +182,41 @@ fn a_request_for_credentials_that_hangs_is_repeated() {
 /// Valkey checks the database of each command, including those with which the handshake tries the permissions of the user.
 #[test]
 fn a_user_may_be_limited_to_its_database() {
-    let program = match Make::Valkey9.program() {
-        Ok(program) => program,
-        Err(reason) => return println!("LEFT OUT, there is no Valkey 9 here: {reason}"),
-    };
-    let options = Options::new().with_binary(program);
-    let server = Server::start(&options.with_line("user locks on >word ~* &* +@all db=3"));
-    let url = format!("redis://locks:word@{}/3", server.address());
-    let client = builder().nodes([url]).unwrap().build().unwrap();
-    drop(block_on(client.lock("key").acquire_within(PATIENCE)).unwrap());
-    let without = format!("redis://locks:word@{}", server.address());
-    let client = builder().nodes([without]).unwrap().build().unwrap();
-    let error = block_on(client.lock("key").acquire_within(PATIENCE)).unwrap_err();
-    assert!(error.to_string().contains("another database"), "{error}");
+    run_on(Make::Valkey9, Protocol::Resp3, |plain| {
+        let server = Server::start(
+            &plain
+                .clone()
+                .with_line("user locks on >word ~* &* +@all db=3"),
+        );
+        let url = format!("redis://locks:word@{}/3", server.address());
+        let client = builder().nodes([url]).unwrap().build().unwrap();
+        drop(block_on(client.lock("key").acquire_within(PATIENCE)).unwrap());
+        let without = format!("redis://locks:word@{}", server.address());
+        let client = builder().nodes([without]).unwrap().build().unwrap();
+        let error = block_on(client.lock("key").acquire_within(PATIENCE)).unwrap_err();
+        assert!(error.to_string().contains("another database"), "{error}");
+    });
 }
 
 /// Such a server accepts `SET`, and answers `EVALSHA` with `NOSCRIPT` like any other. But it can't renew a lock or mark a job.
 #[test]
 fn a_server_without_lua_grants_no_lock() {
-    let program = match Make::Valkey9.program() {
-        Ok(program) => program,
-        Err(reason) => return println!("LEFT OUT, there is no Valkey 9 here: {reason}"),
-    };
-    let options = Options::new().with_binary(program);
-    let server = Server::start(&options.with_line("enable-module-command yes"));
-    let new_client = || builder().nodes([server.url()]).unwrap().build().unwrap();
-    let connected = new_client();
-    let guard = block_on(connected.lock("first").acquire_within(PATIENCE)).unwrap();
-    let unloaded = Connection::to(&server).call(&["MODULE", "UNLOAD", "lua"]);
-    assert_eq!(unloaded.bytes(), b"+OK\r\n");
-    // this shows the client that scripts are gone
-    block_on(guard.release());
-    for (client, key) in [(connected, "second"), (new_client(), "third")] {
-        let error = block_on(client.lock(key).acquire_within(PATIENCE)).unwrap_err();
-        assert!(matches!(error, AcquireError::Rejected { .. }), "{error}");
-        assert!(error.to_string().contains("load the module lua"), "{error}");
-    }
-    assert_eq!(keys(&server).len(), 1, "only the first lock has a key");
+    run_on(Make::Valkey9, Protocol::Resp3, |plain| {
+        let server = Server::start(&plain.clone().with_line("enable-module-command yes"));
+        let new_client = || builder().nodes([server.url()]).unwrap().build().unwrap();
+        let connected = new_client();
+        let guard = block_on(connected.lock("first").acquire_within(PATIENCE)).unwrap();
+        let unloaded = Connection::to(&server).call(&["MODULE", "UNLOAD", "lua"]);
+        assert_eq!(unloaded.bytes(), b"+OK\r\n");
+        // this shows the client that scripts are gone
+        block_on(guard.release());
+        for (client, key) in [(connected, "second"), (new_client(), "third")] {
+            let error = block_on(client.lock(key).acquire_within(PATIENCE)).unwrap_err();
+            assert!(matches!(error, AcquireError::Rejected { .. }), "{error}");
+            assert!(error.to_string().contains("load the module lua"), "{error}");
+        }
+        assert_eq!(keys(&server).len(), 1, "only the first lock has a key");
+    });
 }
 
 /// A server repeats the arguments of a command that it does not know.

@@ -29,7 +29,7 @@ use quorlock_tests::conformance::wait_until;
 use quorlock_tests::connection::Connection;
 use quorlock_tests::deployment::deployed;
 use quorlock_tests::ports;
-use quorlock_tests::servers::{Make, Options, Server};
+use quorlock_tests::servers::{Make, Options, Protocol, Server, run_on};
 use quorlock_tokio::TokioRuntime;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use rustix::time::{ClockId, clock_gettime};
@@ -212,14 +212,12 @@ fn terminate(certificates: &Certificates, server: SocketAddr) -> u16 {
 
 #[test]
 fn valkey_holds_and_loses_a_lock_over_tls() {
-    let program = match Make::Valkey9.program() {
-        Ok(program) => program,
-        Err(reason) => return println!("LEFT OUT, there is no Valkey 9 here: {reason}"),
-    };
-    let certificates = Certificates::new(None);
-    let server = Server::start(&Options::new().with_binary(program));
-    let port = terminate(&certificates, server.address());
-    holds_and_loses_on(&server, port, &certificates, quorlock_tokio::builder);
+    run_on(Make::Valkey9, Protocol::Resp3, |plain| {
+        let certificates = Certificates::new(None);
+        let server = Server::start(plain);
+        let port = terminate(&certificates, server.address());
+        holds_and_loses_on(&server, port, &certificates, quorlock_tokio::builder);
+    });
 }
 
 /// The processor time of this process.

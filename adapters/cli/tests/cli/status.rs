@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use quorlock_tests::connection::{Connection, keys};
 use quorlock_tests::proxy::{Link, Proxy};
-use quorlock_tests::servers::{Fleet, Make, Options, Server, calls};
+use quorlock_tests::servers::{self, Fleet, Make, Options, Protocol, Server, calls};
 use quorlock_tests::{on_each_make, ports, turn};
 use quorlock_tokio::Owner;
 use rustix::process::Signal;
@@ -309,17 +309,15 @@ fn a_server_without_time_does_not_vote(plain: &Options) {
 
 #[test]
 fn a_valkey_without_lua_does_not_vote() {
-    let program = match Make::Valkey9.program() {
-        Ok(program) => program,
-        Err(reason) => return println!("LEFT OUT, there is no Valkey 9 here: {reason}"),
-    };
-    let _turn = turn::take();
-    let options = Options::new().with_line("enable-module-command yes");
-    let server = Server::start(&options.with_binary(program));
-    Connection::to(&server).order(&["MODULE", "UNLOAD", "lua"]);
-    let told = status(&[server.url()], &[]);
-    assert_eq!(told.code(), 69, "{}", told.stdout);
-    assert!(told.stdout.contains("scripting engine"), "{}", told.stdout);
+    servers::run_on(Make::Valkey9, Protocol::Resp3, |plain| {
+        let _turn = turn::take();
+        let options = plain.clone().with_line("enable-module-command yes");
+        let server = Server::start(&options);
+        Connection::to(&server).order(&["MODULE", "UNLOAD", "lua"]);
+        let told = status(&[server.url()], &[]);
+        assert_eq!(told.code(), 69, "{}", told.stdout);
+        assert!(told.stdout.contains("scripting engine"), "{}", told.stdout);
+    });
 }
 
 /// The server has just started, so it is in quarantine.
