@@ -208,7 +208,7 @@ impl Handshake {
             {
                 self.info.can_raise_scores = true;
             }
-            // only `SCRIPT LOAD` shows this, because such a server answers `EVALSHA` like any other
+            // only `SCRIPT LOAD` shows that a server has no Lua, because it answers `EVALSHA` like any other
             (_, Some(error)) if error.message().contains(NO_LUA) => {
                 self.info.cannot_run_scripts = Some(error);
             }
